@@ -4,6 +4,7 @@
 
 mod link;
 mod liveness;
+mod load;
 mod registration;
 mod requests;
 mod schedule;
@@ -317,8 +318,11 @@ impl Session<'_> {
         // In a task of its own, so that the node does not seem to be down while containerd is slow to respond.
         let _heartbeats =
             AbortOnDropHandle::new(tokio::spawn(heartbeats(sender.clone(), periods, Arc::clone(&message_sent))));
+        let maps = self.options.sampler.probes.as_ref().map(|(maps, _)| Arc::clone(maps));
+        let loads = load::report(sender.clone(), self.board.clone(), maps.clone(), self.options.directory.tables());
+        let _loads = AbortOnDropHandle::new(tokio::spawn(loads));
+        let _wakes = AbortOnDropHandle::new(tokio::spawn(load::wake(sender.clone(), self.options.network.clone())));
         let _usage = welcome.usage_interval.map(|interval| {
-            let maps = self.options.sampler.probes.as_ref().map(|(maps, _)| Arc::clone(maps));
             let reports = usage::report(sender.clone(), self.board.clone(), maps, positive(Some(interval), period));
             AbortOnDropHandle::new(tokio::spawn(reports))
         });

@@ -19,7 +19,7 @@ use self::{
     proof::{OpenPort, Proof},
 };
 use super::{Error, Network, host};
-use crate::directory::published;
+use crate::directory::{Tables, published};
 
 /// Interval at which the kernel is asked whether nftables rules have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,6 +90,15 @@ pub(super) async fn remove(overlay: &str) {
     firewalld::remove(overlay).await;
 }
 
+/// Returns the ports at which a connection would wake a service.
+fn waking_ports(tables: &Tables) -> BTreeSet<u32> {
+    let sleepers = Vec::from_iter(tables.services.values().filter(|service| service.may_sleep()));
+    let is_sleeper = |backend: &v1::IngressBackend| sleepers.iter().any(|it| it.name == backend.service_name);
+    let tcp = tables.ingresses.values().filter_map(|ingress| ingress.spec.as_ref()?.tcp.as_ref());
+    let of_ingresses = tcp.filter(|tcp| tcp.backends.iter().any(is_sleeper)).map(|tcp| tcp.port);
+    sleepers.iter().flat_map(|service| published(service)).map(|port| port.host_port).chain(of_ingresses).collect()
+}
+
 impl FirewallWatch {
     async fn follow_rules(&mut self) {
         let generation = host::rules_generation();
@@ -152,7 +161,9 @@ impl FirewallWatch {
 
     /// Tries the data path. Rules for the link of the node's address do not apply to those packets, so they are read.
     async fn prove(&self) -> Result<Proof, Error> {
-        let mut proof = self.network.prove(&self.ports).await?;
+        let waking = waking_ports(&self.network.0.directory.tables().borrow());
+        let dialled = self.ports.iter().copied().filter(|port| !waking.contains(&port.number.into())).collect();
+        let mut proof = self.network.prove(&dialled).await?;
         let own = self.network.0.directory.tables().borrow().own_address();
         let Some(own) = own else { return Ok(proof) };
         let netlink = &self.network.0.netlink;
@@ -207,7 +218,8 @@ impl FirewallWatch {
         for service in tables.services.values() {
             for port in published(service).filter(|port| port.host_ip.is_empty()) {
                 let is_everywhere = port.publish_mode() != v1::PublishMode::Host;
-                if service.serving().any(|endpoint| is_everywhere || Some(&endpoint.node_id) == own) {
+                let is_served = service.serving().any(|endpoint| is_everywhere || Some(&endpoint.node_id) == own);
+                if is_served || service.holds_clients() {
                     ports.insert(OpenPort {
                         number: port.host_port as u16,
                         is_udp: port.protocol() == v1::Protocol::Udp,

@@ -17,7 +17,10 @@ use rtnetlink::{
 };
 use tokio::process::Child;
 
-use super::{CONTAINER_LINKS, Error, exchange, table::TABLE};
+use super::{
+    CONTAINER_LINKS, Error, exchange,
+    table::{TABLE, chain},
+};
 use crate::tool;
 
 fn write(path: &str, value: &str) -> Result<(), Error> {
@@ -140,6 +143,12 @@ pub(super) async fn list_rules() -> Result<Option<String>, Error> {
 /// Loads nftables rules in one transaction.
 pub(super) async fn load_rules(rules: &str) -> Result<(), Error> {
     feed_nft(spawn_nft(), rules).await
+}
+
+/// Checks that the kernel would accept these rules in a chain.
+pub(super) async fn check_rules(rules: &[String]) -> Result<(), Error> {
+    let table = format!("table inet {TABLE}-trial {{\n{}}}\n", chain("trial", rules));
+    feed_nft(tool::spawn("nft", &["--check", "-f", "-"]), &table).await
 }
 
 /// Starts `nft` in this thread's network namespace, for [`feed_nft`].

@@ -22,10 +22,11 @@ use warren_proto::v1;
 use warren_spec::{AllowedClient, Stack, is_network_name};
 
 use super::{
-    PROBE_LINKS, RESOLVER,
+    CONTAINER_LINKS, PROBE_LINKS, RESOLVER,
     pool::NODE,
-    ruleset::{ESTABLISHED, INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside},
+    ruleset::{ESTABLISHED, INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside, service_chain},
     table::Rules,
+    waking,
 };
 use crate::directory::{Addressing, Tables, addresses};
 
@@ -84,6 +85,12 @@ pub(super) fn add(
     if !internal.is_empty() {
         entry.insert(0, format!("jump {INTERNAL}"));
     }
+    // A virtual address has clients only on this node. A container that the service would refuse is refused at once.
+    let sleepers = Vec::from_iter(tables.services.values().filter(|service| service.holds_clients()));
+    for service in &sleepers {
+        let others = vec![format!("iifname \"{CONTAINER_LINKS}*\" return"), waking::hold(service)];
+        rules.chains.insert(service_chain(service), others);
+    }
     for subnet in addressing.subnets.iter().copied() {
         let Some(network) = addressing.cluster.iter().find(|network| network.contains(&subnet)) else { continue };
         let (ip, v) = if subnet.addr().is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
@@ -95,6 +102,7 @@ pub(super) fn add(
         let mut family = Family { rules, subnet, ip, v };
         family.add_checks();
         family.add_old_nodes(tables, network);
+        sleepers.iter().for_each(|service| family.add_sleeper(service, &services));
         family.add_containers(&containers, &services);
         family.add_internal(&internal, &addressing.cluster);
     }
@@ -147,6 +155,10 @@ impl<'a> ListedServices<'a> {
             by_name: all.clone().map(|service| (service.name.as_str(), service)).collect(),
             divided: all.filter(|it| !it.networks.is_empty()).map(|it| Stack::split(&it.name).0).collect(),
         }
+    }
+
+    fn allow_from(&self, service: &str) -> &'a [String] {
+        self.by_name.get(service).map_or(&[], |entry| &entry.allow_from)
     }
 
     /// Returns the networks of a service, or `None` if its stack has none. An unlisted service is in no network.
@@ -220,44 +232,56 @@ impl Family<'_> {
     /// Adds the chain that accepts the clients of a service, unless it exists. Returns its name.
     fn add_server_chain(&mut self, service: &str, services: &ListedServices<'_>) -> String {
         let (v, (stack, name)) = (self.v, Stack::split(service));
-        let allow_from = services.by_name.get(service).map_or(&[][..], |entry| &entry.allow_from);
-        let networks = services.networks(&stack, service);
-        let is_shared = allow_from.is_empty() && networks.is_none();
+        let is_shared = services.allow_from(service).is_empty() && !services.divided.contains(&stack);
         let chain = if is_shared { format!("to{v}-{stack}") } else { format!("to{v}-{stack}/{name}") };
         if !self.rules.chains.contains_key(&chain) {
-            // An entry of a form that this version does not know allows nothing.
-            let allowed = allow_from.iter().filter_map(|entry| entry.parse().ok());
-            let whole_stack = networks.is_none().then(|| AllowedClient::Stack(stack.clone()));
-            let allowed: BTreeSet<_> = allowed.chain(whole_stack).collect();
-            let mut accepts: Vec<_> = allowed.iter().flat_map(|clients| self.accept(clients)).collect();
-            for network in networks.unwrap_or_default() {
-                accepts.push(self.accept_set(format!("in{v}-{stack}/{network}")));
-            }
+            let accepts = self.admit(service, services, "accept");
             self.rules.chains.insert(chain.clone(), accepts);
         }
         chain
     }
 
-    /// Returns the rules that accept these clients, and declares the set of their addresses.
-    fn accept(&mut self, clients: &AllowedClient) -> Vec<String> {
+    /// Lets the clients of a sleeping service wait for it.
+    fn add_sleeper(&mut self, service: &v1::ServiceEntry, services: &ListedServices<'_>) {
+        let holds = self.admit(&service.name, services, &waking::hold(service));
+        self.rules.chains.entry(service_chain(service)).or_default().splice(..0, holds);
+    }
+
+    /// Returns the rules that give the clients of a service this verdict.
+    fn admit(&mut self, service: &str, services: &ListedServices<'_>, verdict: &str) -> Vec<String> {
+        let (stack, _) = Stack::split(service);
+        let networks = services.networks(&stack, service);
+        // An entry of a form that this version does not know allows nothing.
+        let allowed = services.allow_from(service).iter().filter_map(|entry| entry.parse().ok());
+        let whole_stack = networks.is_none().then(|| AllowedClient::Stack(stack.clone()));
+        let allowed: BTreeSet<_> = allowed.chain(whole_stack).collect();
+        let mut conditions: Vec<_> = allowed.iter().flat_map(|clients| self.conditions(clients)).collect();
+        for network in networks.unwrap_or_default() {
+            conditions.push(self.is_in_set(format!("in{}-{stack}/{network}", self.v)));
+        }
+        conditions.into_iter().map(|condition| condition + verdict).collect()
+    }
+
+    /// Returns the conditions that match these clients, each with a space at its end, and declares their set.
+    fn conditions(&mut self, clients: &AllowedClient) -> Vec<String> {
         let Self { subnet, ip, v, .. } = *self;
         let set = match clients {
-            AllowedClient::Any => return vec!["accept".to_owned()],
+            AllowedClient::Any => return vec![String::new()],
             AllowedClient::Stack(stack) => format!("from{v}-{stack}"),
             AllowedClient::Service(stack, name) => format!("from{v}-{stack}/{name}"),
         };
-        let mut accepts = vec![self.accept_set(set)];
+        let mut conditions = vec![self.is_in_set(set)];
         if *clients == AllowedClient::Stack(Stack::DEFAULT) {
-            accepts.push(format!("ct original {ip} saddr & {} @old-nodes{v} accept", subnet.netmask()));
+            conditions.push(format!("ct original {ip} saddr & {} @old-nodes{v} ", subnet.netmask()));
         }
-        accepts
+        conditions
     }
 
-    /// Declares a set of addresses, and returns the rule that accepts them as clients.
-    fn accept_set(&mut self, set: String) -> String {
-        let rule = format!("ct original {} saddr @{set} accept", self.ip);
+    /// Declares a set of addresses, and returns the condition that matches them as clients.
+    fn is_in_set(&mut self, set: String) -> String {
+        let condition = format!("ct original {} saddr @{set} ", self.ip);
         self.rules.sets.insert(set, format!("ipv{}_addr", self.v));
-        rule
+        condition
     }
 
     /// Refuses all that internal containers send, except replies and what is for the cluster's networks or the resolver.

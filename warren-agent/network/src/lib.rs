@@ -7,7 +7,8 @@
 //! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time.
 //!
 //! `reconcile` keeps the kernel in line with the [`directory`]. `ping` finds silent peers (ADR 29), `firewall` lives
-//! beside other firewalls (ADR 55), and `isolation` keeps stacks apart (ADR 38).
+//! beside other firewalls (ADR 55), `isolation` keeps stacks apart (ADR 38), and `waking` holds the clients of sleeping
+//! services (ADR 71).
 
 mod answers;
 mod attach;
@@ -38,6 +39,7 @@ mod silence;
 mod sockets;
 mod table;
 mod tool;
+mod waking;
 pub mod wireguard;
 
 pub use attach::{Attachment, KeptContainer};
@@ -228,6 +230,10 @@ struct NetworkState {
     broken_paths: Vec<v1::BrokenPath>,
     /// Ports on which the node's own processes listen.
     listeners: Vec<v1::NodeListener>,
+    /// Ids of the sleeping services whose clients the managers have not heard of.
+    wanted: BTreeSet<String>,
+    /// Why clients cannot wake services.
+    wake_problem: Option<String>,
     /// How often each of [`PARTS`] was restored after another program had changed it.
     repairs: BTreeMap<&'static str, u64>,
 }
@@ -258,6 +264,8 @@ struct SharedNetwork {
     loss: Arc<loss::PacketLoss>,
     /// Notified when a container waits for `isolated` to include it.
     attaching: Notify,
+    /// Notified when a service is added to `wanted`.
+    wanting: Notify,
     isolated: watch::Sender<Isolated>,
     directory: Directory,
     files: EtcFiles,
@@ -313,6 +321,7 @@ impl Network {
             changing: Mutex::default(),
             loss: Arc::default(),
             attaching: Notify::new(),
+            wanting: Notify::new(),
             isolated: watch::Sender::default(),
             directory,
             files: EtcFiles::new(options.data_dir.join("files"), &options.domain),

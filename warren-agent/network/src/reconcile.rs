@@ -29,6 +29,7 @@ use super::{
     resets,
     ruleset::{self, BlockedEndpoints},
     table::Rules,
+    waking,
     wireguard::WireGuard,
 };
 use crate::directory::{Addressing, Consumer, Tables};
@@ -102,6 +103,7 @@ impl Network {
         tokio::spawn(drift::watch(Arc::clone(&drifted), shutdown.clone()));
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(ping::watch(self.clone()))));
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(firewall::watch(self.clone()))));
+        tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(waking::watch(self.clone()))));
         let mut applied = AppliedState::default();
         let mut stored = None;
         let mut storing: Option<JoinHandle<()>> = None;

@@ -3,6 +3,7 @@
 //! - Connections to a service's virtual address go to one of its serving endpoints, chosen at random.
 //! - So do connections to published ports: in `host` mode only to endpoints on the same node, in `ingress` mode on
 //!   every node to all endpoints. Ports on a loopback address apply only to the node's own connections.
+//! - Those to a sleeping service wait, on every node.
 //! - Containers' connections to destinations outside the cluster get the node's address as their source.
 //! - An IPv4 address of the container network that is in no node's subnet is outside the cluster.
 
@@ -22,6 +23,7 @@ use super::{
     balance::{Target, forward},
     listeners::Listeners,
     table::Rules,
+    waking,
 };
 use crate::directory::{Addressing, Tables, addresses, published};
 
@@ -82,10 +84,13 @@ pub(super) fn render(
     let mut owners = BTreeMap::<(u32, &'static str), &str>::new();
     let mut rules = Rules::default();
     for service in tables.services.values() {
-        let chain = format!("service-{}", service.id);
+        let chain = service_chain(service);
         let serving: Vec<_> = service.serving().collect();
-        // Connections to it are rejected like those to any unused virtual address.
-        if serving.is_empty() {
+        let holding = service.holds_clients().then(|| vec![waking::hold(service)]);
+        if holding.is_some() {
+            waking::add_chain(&mut rules, service);
+        } else if serving.is_empty() {
+            // Connections to it are rejected like those to any unused virtual address.
             continue;
         }
         let targets: Vec<_> = serving.iter().flat_map(|endpoint| Target::all(endpoint, None)).collect();
@@ -93,7 +98,7 @@ pub(super) fn render(
         for address in service.virtual_addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
         }
-        rules.chains.insert(chain, forward(None, &targets));
+        rules.chains.insert(chain, holding.clone().unwrap_or_else(|| forward(None, &targets)));
         // The weights of a deployment come first: a canary must not get all clients of its node.
         let stays_local = service.prefer_local
             && serving.iter().all(|endpoint| endpoint.weight.is_none_or(|weight| weight == 100))
@@ -115,21 +120,23 @@ pub(super) fn render(
                 .flat_map(|(endpoint, to)| Target::all(endpoint, (u32::from(to) != port.host_port).then_some(to)))
                 .collect();
             let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
+            let forwarding = holding.clone().unwrap_or_else(|| forward(Some(protocol), &targets));
+            if forwarding.is_empty() {
+                continue;
+            }
             let conflict = |other| Conflict { port: port.host_port, protocol, service: service.name.clone(), other };
             let is_taken = listeners.contains(port.host_port, protocol)
                 || listeners.on_loopback((port.host_port, protocol)).any(|address| Some(address) == loopback);
-            if !targets.is_empty() && is_taken {
+            if is_taken {
                 conflicts.push(conflict(None));
-            } else if let Some(other) = owners.get(&(port.host_port, protocol)).filter(|_| !targets.is_empty()) {
+            } else if let Some(other) = owners.get(&(port.host_port, protocol)) {
                 conflicts.push(conflict(Some((*other).to_owned())));
-            } else if !targets.is_empty() {
+            } else {
                 owners.insert((port.host_port, protocol), &service.name);
                 for address in listeners.on_loopback((port.host_port, protocol)) {
                     rules.add("private", format!("{address} . {protocol} . {}", port.host_port), None);
                 }
-                let chain = chains
-                    .entry(forward(Some(protocol), &targets))
-                    .or_insert_with(|| format!("publish-{}-{i}", service.id));
+                let chain = chains.entry(forwarding).or_insert_with(|| format!("publish-{}-{i}", service.id));
                 let matched = format!("{protocol} . {}", port.host_port);
                 let goto = format!("goto {chain}");
                 match loopback {
@@ -191,6 +198,11 @@ pub(super) fn render(
     rules.chains.extend([ISOLATION, INTERNAL].map(|chain| (chain.to_owned(), Vec::new())));
     rules.static_chains = out;
     (rules, conflicts)
+}
+
+/// Returns the name of the chain to which a service's virtual addresses lead.
+pub(super) fn service_chain(service: &v1::ServiceEntry) -> String {
+    format!("service-{}", service.id)
 }
 
 /// Adds the rules for source addresses of connections (source NAT).

@@ -3,7 +3,7 @@
 mod records;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::{MutexGuard, PoisonError},
     time::Duration,
 };
@@ -82,6 +82,25 @@ impl Maps {
             totals.micros += requests.durations.sum_ns / 1000;
         }
         all
+    }
+
+    /// Returns how many requests each container has received in any protocol, by its id. Empty without the probe.
+    pub fn request_counts(&self) -> HashMap<String, u64> {
+        let mut all = HashMap::new();
+        let Ok(Some(maps)) = RequestMaps::if_up(self) else { return all };
+        for (id, cgroup) in self.in_group(|_| true) {
+            let count = maps.by_cgroup.get(&cgroup, 0).map_or(0, |requests| requests.counts.iter().flatten().sum());
+            *all.entry(id).or_default() += count;
+        }
+        all
+    }
+
+    /// Returns those of these containers to which a client is connected. Lists all sockets, unless there are none.
+    pub fn with_clients(&self, containers: &HashSet<&str>) -> HashSet<String> {
+        let Ok(Some(maps)) = RequestMaps::if_up(self) else { return HashSet::new() };
+        let cgroups = self.in_group(|_| true).into_iter().filter(|(id, _)| containers.contains(id.as_str()));
+        let served = maps.served(&cgroups.map(|(id, cgroup)| (cgroup, id)).collect());
+        served.into_iter().filter(|(_, sample)| sample.open_connections > 0).map(|(id, _)| id).collect()
     }
 
     /// Removes the counts of cgroups that are gone. `now` is `CLOCK_MONOTONIC` time.

@@ -57,6 +57,8 @@ impl NodeChecks {
         conditions.add("port_closed", false, Duration::ZERO, move || ports.check_open_ports());
         let ports = network.clone();
         conditions.add("port_restricted", false, Duration::ZERO, move || ports.check_public_ports());
+        let waking = network.clone();
+        conditions.add("wake_unavailable", false, Duration::ZERO, move || waking.check_waking());
         let firewall = network.clone();
         conditions.add("firewall_blocks", false, Duration::ZERO, move || firewall.check_firewall());
         let network = network.clone();

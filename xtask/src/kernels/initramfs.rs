@@ -54,7 +54,7 @@ const APPLETS: [&str; 13] = [
 
 /// Kernel modules for a node's file systems, links and nftables rules, and for an NFS server. They are loaded at boot,
 /// because there is no modprobe that the kernel could call on demand.
-const MODULES: [&str; 25] = [
+const MODULES: [&str; 28] = [
     "virtio_pci",
     "virtio_blk",
     "ext4",
@@ -75,6 +75,9 @@ const MODULES: [&str; 25] = [
     "nft_reject_inet",
     "nft_hash",
     "nft_counter",
+    "nft_limit",
+    "nft_log",
+    "nfnetlink_log",
     "nf_conntrack",
     "nf_conntrack_netlink",
     "nfs",

@@ -461,7 +461,8 @@ impl Service {
     /// Returns the addresses for the service's name. Unready containers are given with IPv4 only: most never listen on
     /// IPv6, and some clients keep their first answer.
     fn resolve(&self) -> Vec<IpAddr> {
-        if self.entry.endpoint_mode() != v1::EndpointMode::Dnsrr {
+        // Only its virtual address makes a client wait.
+        if self.entry.endpoint_mode() != v1::EndpointMode::Dnsrr || self.entry.holds_clients() {
             return self.answered_virtuals().collect();
         }
         let addresses = self.entry.serving().flat_map(|endpoint| {
