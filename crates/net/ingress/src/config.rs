@@ -203,7 +203,7 @@ impl Route {
     /// Whether an endpoint has as many requests as it may have.
     pub(crate) fn is_at_limit(&self) -> bool {
         let mut endpoints = self.targets.iter().flat_map(|target| &target.endpoints);
-        endpoints.any(|endpoint| endpoint.load() >= self.policy.selection.max_requests)
+        endpoints.any(|endpoint| !endpoint.has_room(self.policy.selection.max_requests))
     }
 }
 
@@ -432,12 +432,13 @@ impl Config {
     fn target(&mut self, backend: &v1::IngressBackend, services: &Services<'_>, before: &Self) -> Target {
         let service = services.get(backend.service_name.as_str());
         let endpoints = service.map(|it| self.endpoints(it, backend.port, before)).unwrap_or_default();
+        let stand_in = service.and_then(|it| self.stand_in(it, backend.port, &endpoints, before));
         Target {
             service: backend.service_name.clone(),
             name: format!("{}:{}", backend.service_name, backend.port),
             weight: backend.weight.unwrap_or(1),
             split: Split::new(&endpoints),
-            endpoints: endpoints.into_iter().map(|(_, endpoint)| endpoint).collect(),
+            endpoints: endpoints.into_iter().map(|(_, endpoint)| endpoint).chain(stand_in).collect(),
             // Round robin starts at random: otherwise all nodes would start with the same endpoint after each
             // configuration change.
             next: AtomicUsize::new(rand::random_range(0..1000)),
@@ -487,6 +488,25 @@ impl Config {
         endpoints.collect()
     }
 
+    /// Returns the endpoint at which requests wait while a service sleeps. Once it has `ready` ones, releases those requests.
+    fn stand_in(
+        &mut self,
+        service: &v1::ServiceEntry,
+        port: u32,
+        ready: &[(&v1::Endpoint, Arc<Endpoint>)],
+        before: &Self,
+    ) -> Option<Arc<Endpoint>> {
+        service.scaling_duty?;
+        let address = SocketAddr::new(service.virtual_addresses.first()?.parse().ok()?, u16::try_from(port).ok()?);
+        let known = before.endpoints.get(&address);
+        if !service.holds_clients() {
+            known?.sleeper.as_ref()?.wake(ready.iter().map(|(_, endpoint)| endpoint.address()).collect());
+            return None;
+        }
+        let stand_in = known.cloned().unwrap_or_else(|| Arc::new(Endpoint::asleep(address, service.name.clone())));
+        Some(Arc::clone(self.endpoints.entry(address).or_insert(stand_in)))
+    }
+
     /// Closes the connections to containers that have been unused for a while.
     pub(crate) fn close_idle(&self) {
         self.endpoints.values().for_each(|endpoint| endpoint.close_idle());
@@ -495,7 +515,7 @@ impl Config {
     /// Returns the ready containers, sorted by service. A container with several ports is up if all of them are.
     pub(crate) fn containers(&self) -> Vec<v1::IngressContainer> {
         let mut up = BTreeMap::new();
-        for endpoint in self.endpoints.values() {
+        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.sleeper.is_none()) {
             *up.entry((endpoint.service(), endpoint.name())).or_insert(true) &= endpoint.is_available();
         }
         let containers = up.into_iter().map(|((service, name), up)| v1::IngressContainer {

@@ -26,7 +26,13 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use warren_backoff::Backoff;
 
-use crate::{body::Body, early_response::DeferWriteError, headers::has_word, samples::Tally};
+use crate::{
+    body::Body,
+    early_response::DeferWriteError,
+    headers::has_word,
+    samples::Tally,
+    waking::{MAX_WAITING, Sleeper},
+};
 
 /// Timeout for a connection to a container.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -190,6 +196,8 @@ pub(crate) struct Endpoint {
     /// Held while a request is added, so that two cannot both be the last one below a limit.
     counting: Mutex<()>,
     tally: Arc<Tally>,
+    /// Set if it stands in for the containers of a sleeping service.
+    pub(crate) sleeper: Option<Sleeper>,
 }
 
 /// Counts a request in progress until dropped.
@@ -241,11 +249,27 @@ impl Endpoint {
             requests: Load::default(),
             counting: Mutex::default(),
             tally,
+            sleeper: None,
         }
+    }
+
+    /// Creates the stand-in of a sleeping service, at its virtual address.
+    pub(crate) fn asleep(address: SocketAddr, service: String) -> Self {
+        Self { sleeper: Some(Sleeper::default()), ..Self::new(address, service, String::new(), false, Arc::default()) }
+    }
+
+    /// Whether it can take another request, with this limit for each container.
+    pub(crate) fn has_room(&self, limit: usize) -> bool {
+        self.load() < self.own_limit(limit)
+    }
+
+    fn own_limit(&self, limit: usize) -> usize {
+        if self.sleeper.is_some() { limit.min(MAX_WAITING) } else { limit }
     }
 
     /// Counts a request. `None` if `limit` requests are already in progress.
     pub(crate) fn begin(&self, limit: usize) -> Option<Load> {
+        let limit = self.own_limit(limit);
         // Without a limit, any number may be added at the same time.
         let _counting = (limit != usize::MAX).then(|| lock(&self.counting));
         (self.load() < limit).then(|| Arc::clone(&self.requests))
@@ -312,9 +336,10 @@ impl Endpoint {
 
     /// Opens a connection. A failure is noted.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let connected = match timeout(CONNECT, TcpStream::connect(self.address)).await {
-            Ok(connected) => connected,
-            Err(late) => Err(late.into()),
+        let connected = match &self.sleeper {
+            // Boxed: otherwise it would enlarge the future of every connection.
+            Some(sleeper) => Box::pin(sleeper.connect(self.address)).await,
+            None => timeout(CONNECT, TcpStream::connect(self.address)).await.unwrap_or_else(|late| Err(late.into())),
         };
         let stream = connected.inspect_err(|_| self.failed())?;
         stream.set_nodelay(true)?;

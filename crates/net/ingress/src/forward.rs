@@ -436,7 +436,8 @@ impl Proxy {
                 Some(Ok((response, ..))) => {
                     let took = began.elapsed();
                     endpoint.tally().answered(response.status(), took);
-                    exchange.upstream = Some(took);
+                    // The wait for a sleeping service says nothing about its containers.
+                    exchange.upstream = endpoint.sleeper.is_none().then_some(took);
                     Some(response.status())
                 }
                 Some(Err(_)) => None,

@@ -26,6 +26,7 @@
 //! | `headers` | which headers are forwarded |
 //! | `hash` | which requests the same container gets |
 //! | `endpoint`, `early_response` | connections to a container |
+//! | `waking` | requests that wait for a sleeping service |
 //! | `mirror` | copies of requests for another service |
 //! | `error_page` | bodies that users define for error responses |
 //! | `compress` | compression of responses |
@@ -70,6 +71,7 @@ mod server;
 mod span;
 mod trace;
 mod validation;
+mod waking;
 mod workers;
 
 pub use policy::network;

@@ -66,7 +66,7 @@ impl Target {
         Affinity { cookie, key }: Affinity<'_>,
     ) -> Option<&Arc<Endpoint>> {
         let is_untried = |endpoint: &&Arc<Endpoint>| !tried.contains(&endpoint.address());
-        let has_room = |endpoint: &&Arc<Endpoint>| endpoint.load() < selection.max_requests;
+        let has_room = |endpoint: &&Arc<Endpoint>| endpoint.has_room(selection.max_requests);
         let is_free = |endpoint: &&Arc<Endpoint>| is_untried(endpoint) && endpoint.is_available() && has_room(endpoint);
         // A session stays at its container, whichever node gets the request.
         let session = cookie.and_then(|cookie| self.endpoints.iter().find(|endpoint| endpoint.cookie() == cookie));

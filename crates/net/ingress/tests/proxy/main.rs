@@ -39,6 +39,7 @@ mod observability;
 mod passthrough;
 mod rules;
 mod tcp;
+mod waking;
 mod world;
 
 /// Timeout for what should happen at once. The ingress closes some connections after ten seconds in any case.
