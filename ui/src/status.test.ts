@@ -7,6 +7,7 @@ import { timestampNow } from "@bufbuild/protobuf/wkt";
 import { ContainerSchema, ContainerState, Health } from "#proto/container";
 import { DeploymentPhase, VerdictOutcome } from "#proto/deployment";
 import { Availability, NodeSchema, NodeStatus } from "#proto/node";
+import { ScalingPhase } from "#proto/scaling";
 import { ServiceSchema } from "#proto/service";
 import { containerState, nodeState, replicaCount, serviceState, type State } from "./status";
 
@@ -60,4 +61,9 @@ test("a node's availability does not hide its problems", () => {
   assert.equal(node({ status: NodeStatus.READY, availability, containers: 1 }), "busy: ready, draining");
   assert.equal(node({ status: NodeStatus.DOWN, availability, containers: 1 }), "bad: down, drained");
   assert.equal(node({ status: NodeStatus.READY, availability, conditions: [{}] }), "warn: ready, drained");
+});
+
+test("a service that sleeps or wakes is not in trouble", () => {
+  assert.equal(service({ scaling: { phase: ScalingPhase.ASLEEP }, status: {} }), "ok: asleep");
+  assert.equal(service({ scaling: { phase: ScalingPhase.WAKING }, status: { desired: 1 } }), "busy: waking");
 });

@@ -7,6 +7,7 @@ import { DeploymentPhase, VerdictOutcome, type Deployment } from "#proto/deploym
 import type { Ingress } from "#proto/ingress";
 import { JobRunState, type JobRun } from "#proto/job";
 import { Availability, NodeStatus, type Node, type NodeCondition } from "#proto/node";
+import { ScalingPhase } from "#proto/scaling";
 import type { Service, ServiceStatus } from "#proto/service";
 import type { Tone } from "./components/states";
 import { seconds, UNKNOWN, word } from "./format";
@@ -80,6 +81,8 @@ export function deploymentState(deployment: Deployment, nowMs: number): State | 
 }
 
 export function serviceState(service: Service): State {
+  if (service.scaling?.phase === ScalingPhase.ASLEEP) return { label: "asleep", tone: "ok" };
+  if (service.scaling?.phase === ScalingPhase.WAKING) return { label: "waking", tone: "busy" };
   if (service.unmetDependency !== "" && !service.deployment) return { label: "waiting", tone: "busy" };
   if (lacksReplicas(service)) return replicaState(service);
   const deploying = service.deployment && deploymentState(service.deployment, Date.now());

@@ -7,7 +7,7 @@ import { Store, useStore } from "../store";
 import "./chart.css";
 import type { HistoryQuery } from "./history";
 import { INSET, Plot, type Drawing, type Line } from "./plot";
-import { clock, contains, middle, type Span, type Timeline } from "./timeline";
+import { clock, contains, marksIn, middle, type Mark, type Span, type Timeline } from "./timeline";
 
 /** The time that the user points at. */
 const cursor = new Store<number | undefined>(undefined);
@@ -32,6 +32,7 @@ export interface ChartContent {
 
 export interface PanelProps {
   history: HistoryQuery;
+  marks?: Mark[];
 }
 
 export interface ChartProps extends PanelProps {
@@ -45,6 +46,7 @@ export interface ChartProps extends PanelProps {
 
 export function Chart({
   history,
+  marks,
   title,
   hint,
   empty,
@@ -59,7 +61,7 @@ export function Chart({
         {content?.legend}
       </figcaption>
       {content ? (
-        <Body title={title} {...content} />
+        <Body title={title} marks={marks} {...content} />
       ) : (
         <div class="empty small">
           {history.data ? empty : history.error && "Not available"}
@@ -70,7 +72,9 @@ export function Chart({
   );
 }
 
-function Body({ title, timeline, drawing, columns, read, description }: ChartContent & { title: string }): VNode {
+type BodyProps = ChartContent & Pick<ChartProps, "title" | "marks">;
+
+function Body({ title, marks, timeline, drawing, columns, read, description }: BodyProps): VNode {
   const id = useId();
   const time = useStore(cursor);
   const release = () => cursor.set(undefined);
@@ -146,6 +150,9 @@ function Body({ title, timeline, drawing, columns, read, description }: ChartCon
         >
           {timeline.gaps.map((span) => (
             <div key={span.sentence} class="chart-hatch" style={place(span)} title={span.sentence} />
+          ))}
+          {marksIn(timeline, marks).map(({ time, text }) => (
+            <div key={text} class="chart-mark" style={{ left: place({ from: time, to: time }).left }} title={text} />
           ))}
           {column && (
             <div class="chart-cursor" style={place(column)}>

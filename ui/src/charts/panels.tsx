@@ -8,18 +8,20 @@ import type { PanelProps } from "./chart";
 import { Heatmap } from "./heatmap";
 import { peak, shares, whereKnown } from "./series";
 import { TimeChart } from "./time-chart";
-import { timelineOf } from "./timeline";
+import { marksIn, timelineOf } from "./timeline";
 
 const MAX_GAPS = 3;
+const MAX_MARKS = 3;
 const NO_REQUESTS = {
   empty: "No requests through an ingress in this window",
   command: "warren ingress ls --all-stacks",
 };
 const NO_CONTAINERS = { empty: "Nothing was measured in this window", command: "warren apply -f FILE" };
 
-/** Arranges charts, and explains once what is missing from them. */
-export function Charts({ history, children }: PanelProps & { children: ComponentChildren }): VNode {
+/** Arranges charts, and explains once what is missing from them and what is marked. */
+export function Charts({ history, marks, children }: PanelProps & { children: ComponentChildren }): VNode {
   const gaps = history.data ? timelineOf(history.data).gaps : [];
+  const marked = history.data ? marksIn(timelineOf(history.data), marks) : [];
   return (
     <div class="charts">
       {history.error && !history.data && <Notice tone="warn">{history.error.rawMessage}</Notice>}
@@ -34,14 +36,21 @@ export function Charts({ history, children }: PanelProps & { children: Component
           {gaps.length > MAX_GAPS && ` And ${count(gaps.length - MAX_GAPS, "later gap")}.`}
         </p>
       )}
+      {marked.slice(-MAX_MARKS).map(({ text }) => (
+        <p key={text} class="chart-gap muted small">
+          <span class="chart-mark" />
+          {text}
+        </p>
+      ))}
     </div>
   );
 }
 
-export function CpuPanel({ history }: PanelProps): VNode {
+export function CpuPanel({ history, marks }: PanelProps): VNode {
   return (
     <TimeChart
       history={history}
+      marks={marks}
       title="CPU"
       lines={({ cpuCores }) => [{ label: "of a core", color: "--series-1", values: cpuCores }]}
       format={percent}
@@ -65,10 +74,11 @@ export function MemoryPanel({ history }: PanelProps): VNode {
   );
 }
 
-export function RequestsPanel({ history, hint = "through the ingress" }: PanelProps & { hint?: string }): VNode {
+export function RequestsPanel({ history, marks, hint = "through the ingress" }: PanelProps & { hint?: string }): VNode {
   return (
     <TimeChart
       history={history}
+      marks={marks}
       title="Requests"
       hint={hint}
       lines={({ requestRate, requestFailureRate }) =>

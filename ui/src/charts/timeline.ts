@@ -14,6 +14,12 @@ export interface Gap extends Span {
   sentence: string;
 }
 
+/** Something that happened at one moment. */
+export interface Mark {
+  time: number;
+  text: string;
+}
+
 export interface Timeline extends Span {
   step: number;
   gaps: Gap[];
@@ -58,4 +64,11 @@ export function contains({ from, to }: Span, time: number): boolean {
 
 export function middle({ from, to }: Span): number {
   return (from + to) / 2;
+}
+
+/** Returns the marks within a span, each with its time of day in its text. */
+export function marksIn(span: Span, marks: readonly Mark[] = []): Mark[] {
+  return marks
+    .filter(({ time }) => contains(span, time))
+    .map((it) => ({ ...it, text: `${clock(it.time)} ${it.text}` }));
 }

@@ -2,23 +2,21 @@ import type { VNode } from "preact";
 import { useRef, useState } from "preact/hooks";
 
 import type { Event } from "#proto/event";
-import { api, list } from "../api";
+import { list } from "../api";
 import { useFilter, type Filter } from "../components/filter";
 import { Page } from "../components/layout";
 import { Empty, Notice, Status, type Tone } from "../components/states";
 import { Table, type Column } from "../components/table";
 import { Ago } from "../components/time";
 import { count } from "../format";
-import { useQuery, useStream, type Query } from "../live";
+import { useQuery } from "../live";
 import { nodeName, qualified, shortId } from "../names";
 import { jobPath, nodePath, servicePath } from "../paths";
 import { useParameter } from "../router";
-import { eventKey, KEPT, merge } from "./events/feed";
+import { eventKey, KEPT } from "./events/feed";
+import { useEvents } from "./events/stream";
 import { Filtered } from "./lists";
 import "./events/events.css";
-
-/** A burst of events is rendered at once. */
-const BATCH_MS = 100;
 
 /** The leader selects by type, so that the many events of containers do not displace the others. */
 const KINDS: Record<string, string[]> = {
@@ -31,36 +29,6 @@ const KINDS: Record<string, string[]> = {
   secrets: ["secret.", "config."],
   operators: ["operator.", "token."],
 };
-
-function useEvents(eventTypes: string[] | undefined): Query<Event[]> {
-  const [data, setData] = useState<Event[]>();
-  const batch = useRef<Event[]>(undefined);
-
-  function openBatch(): Event[] {
-    const events: Event[] = [];
-    setTimeout(() => {
-      batch.current = undefined;
-      setData((known = []) => merge(known, events));
-    }, BATCH_MS);
-    return events;
-  }
-
-  const error = useStream(
-    (options) => {
-      const onHeader = (headers: Headers) => {
-        options.onHeader?.(headers);
-        // Ends the loading even if there is no event.
-        batch.current ??= openBatch();
-      };
-      return api.events.streamEvents({ eventTypes, follow: true, tail: KEPT }, { ...options, onHeader });
-    },
-    ({ event }) => {
-      if (event) (batch.current ??= openBatch()).push(event);
-    },
-    [],
-  );
-  return { data, error };
-}
 
 function toneOf({ type }: Event): Tone {
   if (/(failed|rejected|\.down)$/.test(type)) return "bad";

@@ -22,7 +22,7 @@ import { Diagnosis } from "./service/diagnosis";
 import { LogView } from "./service/logs";
 import { RevisionsTab } from "./service/revisions";
 import { SettingsTab } from "./service/settings";
-import { Signals } from "./service/signals";
+import { AutoscaledSignals, Signals } from "./service/signals";
 
 const TABS = { "": "Overview", settings: "Settings", containers: "Containers", logs: "Logs", revisions: "Revisions" };
 
@@ -131,7 +131,11 @@ function Tab({ service, stack, name, tab, propose }: Address & { service: Servic
             <DeploymentCard service={service} deployment={deployment} propose={propose} />
           )}
           <Diagnosis service={service} />
-          <Signals stack={stack} name={name} />
+          {service.scaling ? (
+            <AutoscaledSignals key={stack} id={service.id} stack={stack} name={name} />
+          ) : (
+            <Signals stack={stack} name={name} />
+          )}
         </>
       );
     case "settings":

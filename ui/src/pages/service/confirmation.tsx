@@ -76,7 +76,8 @@ function consequence(action: Action, service: Service): string {
   switch (action.kind) {
     case "scale": {
       const stops = parseFloat(action.replicas) === 0 ? " With 0, all its containers are stopped." : "";
-      return `It has ${count(service.status?.desired ?? 0, "replica")} now.${stops}`;
+      const then = stops ? " No connection wakes it." : " Autoscaling goes on from the new number.";
+      return `It has ${count(service.status?.desired ?? 0, "replica")} now.${stops}${service.scaling ? then : ""}`;
     }
     case "restart":
       return "Its containers are replaced by its update strategy. The image's tag is resolved again, so they may run a newer image.";

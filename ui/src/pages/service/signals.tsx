@@ -8,11 +8,21 @@ import { Heatmap } from "../../charts/heatmap";
 import { useHistory } from "../../charts/history";
 import { Charts, CpuPanel, DnsPanel, ErrorsPanel, LatencyPanel, MemoryPanel, RequestsPanel } from "../../charts/panels";
 import { peak } from "../../charts/series";
+import type { Mark } from "../../charts/timeline";
 import { WindowPicker } from "../../charts/window";
 import { Card } from "../../components/layout";
 import { Table, type Column } from "../../components/table";
 import { Ago } from "../../components/time";
-import { count } from "../../format";
+import { count, seconds } from "../../format";
+import { useEvents } from "../events/stream";
+
+interface SignalsProps {
+  stack: string;
+  name: string;
+  marks?: Mark[];
+}
+
+const SCALING_EVENTS = ["service.scaled", "service.slept", "service.woke"];
 
 const NAME_COLUMNS: Column<FailingName>[] = [
   { title: "Name", cell: ({ name }) => <code>{name}</code>, sort: ({ name }) => name },
@@ -32,7 +42,15 @@ function asServed(data?: GetHistoryResponse): GetHistoryResponse | undefined {
   };
 }
 
-export function Signals({ stack, name }: { stack: string; name: string }): VNode {
+/** Marks the autoscaler's changes. Only its services need that stream of events. */
+export function AutoscaledSignals({ id, stack, name }: SignalsProps & { id: string }): VNode {
+  const { data = [] } = useEvents(SCALING_EVENTS, stack);
+  const own = data.filter(({ objectId }) => objectId === id);
+  const marks = own.map(({ at, message }) => ({ time: at ? seconds(at) : 0, text: message }));
+  return <Signals stack={stack} name={name} marks={marks} />;
+}
+
+export function Signals({ stack, name, marks }: SignalsProps): VNode {
   const history = useHistory({ service: `${stack}/${name}` });
   const served = useMemo(() => asServed(history.data), [history.data]);
   const requests = served ? { data: served } : history;
@@ -45,8 +63,8 @@ export function Signals({ stack, name }: { stack: string; name: string }): VNode
           <WindowPicker />
         </div>
       </div>
-      <Charts history={history}>
-        <RequestsPanel history={requests} hint={served && "from any client"} />
+      <Charts history={history} marks={marks}>
+        <RequestsPanel history={requests} marks={marks} hint={served && "from any client"} />
         <ErrorsPanel history={requests} />
         <LatencyPanel history={requests} />
         <Heatmap
@@ -74,7 +92,7 @@ export function Signals({ stack, name }: { stack: string; name: string }): VNode
           empty="No container was stopped in this window"
         />
         <DnsPanel history={history} />
-        <CpuPanel history={history} />
+        <CpuPanel history={history} marks={marks} />
         <MemoryPanel history={history} />
       </Charts>
       {failingNames.length > 0 && (

@@ -1,6 +1,7 @@
 // What the record of a service says about it and its latest deployment.
 
 import { DeploymentPhase, DeploymentStrategy, type Deployment } from "#proto/deployment";
+import { ScalingPhase } from "#proto/scaling";
 import type { Service } from "#proto/service";
 import { count } from "../../format";
 
@@ -13,6 +14,7 @@ export function reference({ stack, spec }: Service): string {
 }
 
 export function whyNoContainers(service: Service): string {
+  if (service.scaling?.phase === ScalingPhase.ASLEEP) return "It is asleep: a connection wakes it.";
   if (service.unmetDependency) return `It ${service.unmetDependency}.`;
   if (service.spec?.job) return "No run is in progress.";
   if (service.spec?.mode.case === "global") return "No node meets its constraints, or those that do are drained.";
@@ -30,6 +32,7 @@ export function remarks(service: Service): string[] {
       `An earlier revision than ${service.revision} still runs in ${ready - updated} of ${count(desired, "replica")}.`,
     );
   }
+  if (service.scaling?.remark) found.push(`Autoscaling: ${service.scaling.remark}.`);
   if (mixedImages) found.push("Its containers run different images under one name.");
   return found;
 }
