@@ -1,10 +1,11 @@
 //! Simulated agents: containers take time to start and stop, and sessions reconnect automatically.
 
 mod backups;
+mod clients;
 mod session;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -15,7 +16,7 @@ use tokio::sync::Notify;
 use warren_proto::v1::{self, ContainerState};
 use warren_spec::Stack;
 
-pub(crate) use self::backups::DataEvent;
+pub(crate) use self::{backups::DataEvent, clients::Route};
 use crate::{program::Program, shared::Shared};
 
 /// Qualified names of volumes, by id.
@@ -43,6 +44,9 @@ pub(crate) struct Container {
     ended: Duration,
     /// Its address. Without one, no node would route connections to it.
     address: String,
+    /// Its open connections, and when their number last changed.
+    clients: u32,
+    used_at: Duration,
 }
 
 impl Container {
@@ -101,8 +105,10 @@ struct AgentState {
     alone_since: Option<Duration>,
     /// When a manager last renewed the node's lease.
     renewed: Duration,
-    /// Containers that the node routes connections to, by service id.
-    routes_to: BTreeMap<String, Vec<String>>,
+    /// The services of its network directory, by id.
+    services: BTreeMap<String, v1::ServiceEntry>,
+    /// Ids of the sleeping services whose clients the leader has not heard of.
+    wanted: BTreeSet<String>,
     /// The node's subnet without its last part, like `10.128.3.`, and the number of containers that had an address.
     subnet: (String, u32),
 }
@@ -201,22 +207,21 @@ impl Agent {
 
     /// Whether the node routes connections to a container.
     pub(crate) fn routes_to(&self, container: &str) -> bool {
-        self.inner().routes_to.values().flatten().any(|id| id == container)
+        let inner = self.inner();
+        let mut endpoints = inner.services.values().flat_map(|service| &service.endpoints);
+        endpoints.any(|endpoint| endpoint.healthy && endpoint.container_id == container)
     }
 
     /// Applies an update of the manager's network directory.
     fn follow(&self, part: v1::NetworkUpdate) {
         let mut inner = self.inner();
         if part.complete {
-            inner.routes_to.clear();
+            inner.services.clear();
         }
         for id in &part.removed_services {
-            inner.routes_to.remove(id);
+            inner.services.remove(id);
         }
-        for service in part.services {
-            let ready = service.endpoints.into_iter().filter(|endpoint| endpoint.healthy);
-            inner.routes_to.insert(service.id, ready.map(|endpoint| endpoint.container_id).collect());
-        }
+        inner.services.extend(part.services.into_iter().map(|service| (service.id.clone(), service)));
     }
 
     /// Returns the running containers for which the node got a stop request since the last call.
@@ -290,6 +295,8 @@ impl Agent {
                 since: Duration::ZERO,
                 ended: Duration::ZERO,
                 address: self.next_address(),
+                clients: 0,
+                used_at: Duration::ZERO,
             };
             if runs && known.is_none() {
                 self.confirmed(turmoil::sim_elapsed().unwrap_or_default());

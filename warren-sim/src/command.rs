@@ -3,6 +3,7 @@
 use std::{error::Error as _, time::Duration};
 
 use tonic::{Code, Status, transport::Channel};
+use warren_proto::v1::{self, backups_client::BackupsClient};
 
 use crate::{
     network,
@@ -28,4 +29,14 @@ where
     } else {
         shared.fail(told);
     }
+}
+
+/// Enables backups that only operators start.
+pub(crate) async fn enable_backups(channel: Channel) -> Result<(), Status> {
+    let repository =
+        v1::BackupRepository { url: "/simulated".to_owned(), password: "secret".to_owned(), ..Default::default() };
+    let settings =
+        v1::BackupSettings { schedule: "0 0 29 2 *".to_owned(), host_paths: Some(true), ..Default::default() };
+    let request = v1::EnableBackupsRequest { repository: Some(repository), settings: Some(settings) };
+    BackupsClient::new(channel).enable_backups(request).await.map(drop)
 }

@@ -15,6 +15,7 @@ mod network;
 mod operator;
 mod program;
 mod restores;
+mod scaling;
 mod shared;
 mod simulator;
 mod stacks;
@@ -43,6 +44,8 @@ enum Scenario {
     Data,
     /// Backups and restores of a stack's data, which crashes interrupt.
     Restores,
+    /// A stack that sleeps, wakes and follows its load, beside backups, canaries, drains and elections.
+    Scaling,
 }
 
 impl Scenario {
@@ -52,6 +55,7 @@ impl Scenario {
             Self::Deployments => "deployments",
             Self::Data => "data",
             Self::Restores => "restores",
+            Self::Scaling => "scaling",
         }
     }
 
@@ -61,6 +65,7 @@ impl Scenario {
             Self::Deployments => deployments::run(seed, is_verbose),
             Self::Data => data::run(seed, is_verbose),
             Self::Restores => restores::run(seed, is_verbose),
+            Self::Scaling => scaling::run(seed, is_verbose),
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Arguments {
     /// Run only this seed, and print each step.
     #[arg(long)]
     seed: Option<u64>,
-    /// Run only this scenario: faults, deployments, data or restores [default: all, or faults with --seed].
+    /// Run only this scenario: faults, deployments, data, restores or scaling [default: all, or faults with --seed].
     #[arg(long)]
     scenario: Option<String>,
 }

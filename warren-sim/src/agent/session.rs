@@ -136,6 +136,9 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
             () = agent.wakeup.notified() => {}
             _ = heartbeat.tick() => {
                 send(agent_message::Message::Heartbeat(v1::Heartbeat { sent_at: Some(agent.now()) })).await?;
+                for report in agent.scaling_reports() {
+                    send(report).await?;
+                }
                 if agent.inner().containers.values().any(|container| container.is_leased) {
                     tokio::spawn(renew(agent.clone(), dispatcher.clone()));
                 }

@@ -28,15 +28,8 @@ async fn act(channel: Channel, dice: &mut Xoshiro256PlusPlus) -> Result<(), Stat
     let mut backups = BackupsClient::new(channel.clone());
     let mut list = backups.list_backups(v1::ListBackupsRequest::default()).await?.into_inner();
     if list.settings.is_none() {
-        StacksClient::new(channel).apply(stack(0)).await?;
-        let repository =
-            v1::BackupRepository { url: "/simulated".to_owned(), password: "secret".to_owned(), ..Default::default() };
-        let settings =
-            v1::BackupSettings { schedule: "0 0 29 2 *".to_owned(), host_paths: Some(true), ..Default::default() };
-        return backups
-            .enable_backups(v1::EnableBackupsRequest { repository: Some(repository), settings: Some(settings) })
-            .await
-            .map(drop);
+        StacksClient::new(channel.clone()).apply(stack(0)).await?;
+        return command::enable_backups(channel).await;
     }
 
     list.backups.retain(|backup| {

@@ -23,8 +23,14 @@ use crate::{
 /// A scenario of the simulation, with seeds; docs/simulation.md says which injected bugs they find.
 type Seeds = (&'static str, RangeInclusive<u64>);
 const CORE_SEEDS: [Seeds; 3] = [("faults", 5..=5), ("deployments", 1..=1), ("data", 1..=1)];
-const FEATURE_SEEDS: [Seeds; 5] =
-    [("faults", 1..=4), ("faults", 6..=6), ("deployments", 2..=2), ("data", 2..=2), ("restores", 1..=2)];
+const FEATURE_SEEDS: [Seeds; 6] = [
+    ("faults", 1..=4),
+    ("faults", 6..=6),
+    ("deployments", 2..=2),
+    ("data", 2..=2),
+    ("restores", 1..=2),
+    ("scaling", 1..=2),
+];
 
 /// The tests that `--area` and `--containerd` choose from.
 const BOTH_TIERS: [Tier; 2] = [Tier::Core, Tier::Part(Part::Features)];
