@@ -14,6 +14,7 @@ mod install;
 mod monitoring;
 mod networking;
 mod probes;
+mod scaling;
 mod security;
 mod stacks;
 mod updates;

@@ -5,6 +5,8 @@ use std::{collections::BTreeSet, fs};
 use warren_telemetry::table::{Emitter, Kind, METRICS, Metric, find};
 use warren_tests::{Cli as _, World, dns_query_script, image_name, run, until};
 
+use crate::scaling::wait_asleep;
+
 /// Whether a metric has no sample in a cluster of one manager on this machine.
 fn is_absent(metric: &str) -> bool {
     match metric {
@@ -38,6 +40,7 @@ fn exactly_the_documented_metrics_are_exported() {
     let _ = world.warren(&["service", "scale", "web", "1", "--wait"]).succeeded();
     let _ = world.warren(&["service", "update", "web", "--env", "A=b"]).succeeded();
     let _ = world.warren(&["service", "rollback", "web", "--wait"]).succeeded();
+    world.create("sleepy", 1, &["--idle-after", "5s", "--init", "--publish", "8080:80"], "exec httpd -f -p 80");
     let huge = ["service", "create", "huge", "--image", image_name(), "--reserve-cpu", "1000"];
     let _ = world.warren(&huge).succeeded();
     let crash = ["service", "create", "crash", "--image", image_name(), "--restart-delay-ms", "10", "--", "false"];
@@ -114,6 +117,9 @@ fn exactly_the_documented_metrics_are_exported() {
     for name in ["dns", "elsewhere.example"] {
         let _ = run("dig", &["@169.254.1.1", "+tries=1", "+timeout=5", name]);
     }
+
+    wait_asleep(&world, "sleepy");
+    let _ = run("curl", &["--silent", "http://127.0.0.1:8080/"]).succeeded();
 
     let of = |emitters: &[Emitter]| -> BTreeSet<String> {
         let metrics = METRICS.iter().filter(|metric| emitters.contains(&metric.emitter));

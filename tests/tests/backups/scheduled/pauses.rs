@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use warren_tests::{Cli as _, Process, World, find, run, until};
 
 use super::{Project, error, restic_of};
+use crate::scaling::wait_asleep;
 
 /// Its large file is read in each pause, which so lasts long enough to be interfered with.
 const BUSY: &str = r"
@@ -145,6 +146,34 @@ volumes: {dumped: , closed: }
     let _ = project.backup("restore --stack copy --from shop --wait").succeeded();
     let read = |volume, file| fs::read_to_string(world.volume_directory(volume).join(file)).expect("restored");
     assert_eq!([read("copy/dumped", "dump"), read("copy/closed", "state")], ["rows\n", "clean\n"]);
+}
+
+#[test]
+fn a_sleeping_service_is_woken_only_for_its_dump() {
+    const COMPOSE: &str = r#"
+x-sleeper: &sleeper {image: $IMAGE, init: true, expose: [80], command: "sh -c 'echo rows >/data/rows; exec httpd -f'"}
+services:
+  dumped:
+    <<: *sleeper
+    volumes: [dumped:/data]
+    x-warren: {autoscale: {idleAfter: 5s}, backup: {command: [cp, /data/rows, /data/dump]}}
+  plain:
+    <<: *sleeper
+    volumes: [plain:/data]
+    x-warren: {autoscale: {idleAfter: 5s}}
+volumes: {dumped: , plain: }
+"#;
+    let world = World::with_warren("backup-asleep");
+    let project = deploy(&world, COMPOSE);
+    wait_asleep(&world, "shop/dumped");
+    wait_asleep(&world, "shop/plain");
+
+    let _ = project.backup("run --wait").succeeded();
+    let wakes = world.warren_line("events --all-stacks --type service.woke").succeeded();
+    assert!(wakes.contains("dumped") && !wakes.contains("plain"), "{wakes}");
+    let _ = project.backup("restore --stack copy --from shop --wait").succeeded();
+    let read = |volume, file| fs::read_to_string(world.volume_directory(volume).join(file)).expect("restored");
+    assert_eq!([read("copy/dumped", "dump"), read("copy/plain", "rows")], ["rows\n"; 2]);
 }
 
 /// Starts Warren, and returns a directory. With a file `armed` there, restic's second pass waits while `gate` exists.
