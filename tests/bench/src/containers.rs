@@ -1,13 +1,13 @@
 //! Benchmark of creating and starting one container: Warren against containerd's own client, in turns on the same
 //! containerd.
 
-use std::{process::Command, time::Instant};
+use std::process::Command;
 
 use warren_proto::v1;
 use warren_tests::{Cli as _, World, find, image_name, until};
 
 use crate::{
-    measuring::{SCRIPT, median, ms},
+    measuring::{SCRIPT, median, time_process},
     report::{Report, Table, millis, ratio},
     section::Section,
 };
@@ -60,15 +60,6 @@ fn measure() -> Report {
         format!("{} without the CLI; {} with it, until all nodes route to it", millis(running), millis(routable)),
         format!("`ctr run`: {}", millis(ctr)),
     )
-}
-
-/// Returns the milliseconds from a process's start to its exit. `World::run` would add those of its watchdog thread.
-fn time_process(command: &mut Command) -> f64 {
-    let began = Instant::now();
-    let output = command.output().expect("the command can be run");
-    let took = began.elapsed();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    ms(took)
 }
 
 fn by_ctr(world: &World, id: &str) -> f64 {

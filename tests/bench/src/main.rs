@@ -32,6 +32,7 @@ mod scrapes;
 mod section;
 mod simulated;
 mod size;
+mod sleep;
 mod ui;
 mod updates;
 
@@ -54,6 +55,7 @@ const SECTIONS: &[Section] = &[
     datapath::SECTION,
     ingress::SECTION,
     memory::SECTION,
+    sleep::SECTION,
     observe::SECTION,
     export::SECTION,
     probes::SECTION,

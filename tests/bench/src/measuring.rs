@@ -74,6 +74,15 @@ pub(crate) fn timed(command: &mut Command) -> f64 {
     ms(began.elapsed())
 }
 
+/// Returns the milliseconds from a process's start to its exit. `World::run` would add those of its watchdog thread.
+pub(crate) fn time_process(command: &mut Command) -> f64 {
+    let began = Instant::now();
+    let output = command.output().expect("the command can be run");
+    let took = began.elapsed();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    ms(took)
+}
+
 pub(crate) fn peak_mib(process: &warren_tests::Process) -> Option<f64> {
     memory_mib(process.id(), "VmHWM:")
 }
