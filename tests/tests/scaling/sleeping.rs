@@ -7,7 +7,7 @@ use warren_tests::{
 };
 
 use super::{HTTPD, SLEEPY, events, get, inspect, is, wait_asleep};
-use crate::compose::Project;
+use crate::compose::{Project, error};
 
 /// Creates a service that sleeps after 5 s, and returns its published port.
 fn create_sleeper(world: &World, name: &str, options: &[&str], script: &str) -> u16 {
@@ -127,7 +127,7 @@ services:
     assert_eq!(project.compose("exec web cat /tmp/index.html").succeeded(), "start\nstart\n");
     wait_asleep(&world, "shop/web");
     project.write("compose.yaml", COMPOSE.replace("init: true", "init: true\n    entrypoint: /missing"));
-    let _ = project.compose("up -d --wait").failed(1);
+    assert!(error(project.compose("up -d --wait"), 1).contains("rolled back"));
     assert_eq!(get("http://127.0.0.1:8080/"), "start\nstart\nstart\n", "after a failed update");
     project.write("compose.yaml", COMPOSE);
     wait_asleep(&world, "shop/web");
