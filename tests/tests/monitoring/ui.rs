@@ -27,6 +27,11 @@ fn a_team_reads_settings_rolls_back_stacks_runs_jobs_and_drains_by_role() {
 }
 
 #[test]
+fn a_sleeping_service_and_its_changes_are_shown() {
+    check(1, "scaling.ts");
+}
+
+#[test]
 fn pages_work_with_a_thousand_services() {
     check(1, "thousand.ts");
 }
