@@ -12,8 +12,8 @@ use super::TICK;
 const SAMPLES: usize = 10;
 /// A load within this share of the target changes nothing.
 const TOLERANCE: f64 = 0.1;
-/// Minimum time between two changes, so that a moving mean takes few steps.
-const PAUSE: Duration = Duration::from_secs(5);
+/// Minimum time between two changes, so that a moving mean takes few steps. It ends before the fifth tick.
+const PAUSE: Duration = Duration::from_millis(4500);
 /// A service is scaled down to what the highest load of this time needed.
 const FALL_WINDOW: Duration = Duration::from_secs(300);
 
