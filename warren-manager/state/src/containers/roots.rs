@@ -23,9 +23,7 @@ impl State {
         if self.restore_for(new).is_some_and(|restore| restore.replaces != restore.mount.key()) {
             return Some(new.id.clone());
         }
-        let alike = self.containers_of(&new.service).filter(|other| {
-            (other.slot, &other.pinned, other.revision.number) == (new.slot, &new.pinned, new.revision.number)
-        });
+        let alike = self.containers_of(&new.service).filter(|other| is_alike(other, new));
         let restarted = alike.max_by_key(|other| other.creation_order()).filter(|last| last.status.state.is_terminal());
         restarted.and_then(|last| last.root.clone()).or_else(|| Some(new.id.clone()))
     }
@@ -47,16 +45,20 @@ impl State {
             .collect()
     }
 
-    /// Whether a container was stopped, and no later one of its slot has got a node.
+    /// Whether a container was stopped, and no later one that could take over its root has got a node.
     fn awaits_successor(&self, container: &Container) -> bool {
         let is_successor = |other: &Container| {
-            (other.slot, &other.pinned) == (container.slot, &container.pinned)
+            is_alike(other, container)
                 && other.creation_order() > container.creation_order()
                 && other.node.is_some()
         };
         container.status.state == ContainerState::Shutdown
             && !self.containers_of(&container.service).any(|other| is_successor(other))
     }
+}
+
+fn is_alike(one: &Container, other: &Container) -> bool {
+    (one.slot, &one.pinned, one.revision.number) == (other.slot, &other.pinned, other.revision.number)
 }
 
 fn has_ended_by_itself(container: &Container) -> bool {
