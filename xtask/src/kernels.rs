@@ -81,6 +81,7 @@ const SHORT: Boot = Boot {
         CONTENTION,
         ANSWERS,
         ISOLATION,
+        WAKING,
         GUARDS,
         Suite {
             name: "install::machines",
@@ -165,11 +166,13 @@ const CONTENTION: Suite =
     Suite { name: "probes::contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "networking::answers", tests: Tests::Only(&["names_resolve_while"]) };
 const ISOLATION: Suite = Suite { name: "security::isolation", tests: Tests::Only(&["before_it_is_listed"]) };
+const WAKING: Suite = Suite { name: "scaling::sleeping", tests: Tests::Only(&["a_refused_client"]) };
 const GUARDS: Suite = Suite {
     name: "networking::connectivity",
     tests: Tests::Only(&["container_addresses_are", "other_hosts_reach_only"]),
 };
-const SUITES: [Suite; 15] = [
+const SUITES: [Suite; 16] = [
+    WAKING,
     GUARDS,
     REQUESTS,
     ISOLATION,

@@ -1,6 +1,10 @@
 //! What wakes a service, and what keeps it awake.
 
-use std::{io::Read as _, net::TcpStream, thread};
+use std::{
+    io::Read as _,
+    net::{TcpStream, UdpSocket},
+    thread,
+};
 
 use warren_tests::{
     Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, free_port, image_name, run, start_two_nodes, until,
@@ -79,7 +83,8 @@ fn a_refused_client_and_udp_wake_nothing() {
 
     let (code, said) = stranger.shell(&world, &fetch);
     assert!(code != 0 && said.contains("refused"), "{said}");
-    let _ = run("dig", &["+tries=1", "+time=1", "-p", "80", &format!("@{address}"), "example"]);
+    // The node may refuse it at once.
+    let _ = UdpSocket::bind("0.0.0.0:0").expect("a port").send_to(b"hello", (address.as_str(), 80));
     // A later call has reached the leader, so these would have.
     assert_eq!(world.warren_line("container exec clock-1 -- echo now").succeeded(), "now\n");
     assert_eq!(events(&world, "service.woke", "web"), [""; 0]);

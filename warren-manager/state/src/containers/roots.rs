@@ -48,9 +48,7 @@ impl State {
     /// Whether a container was stopped, and no later one that could take over its root has got a node.
     fn awaits_successor(&self, container: &Container) -> bool {
         let is_successor = |other: &Container| {
-            is_alike(other, container)
-                && other.creation_order() > container.creation_order()
-                && other.node.is_some()
+            is_alike(other, container) && other.creation_order() > container.creation_order() && other.node.is_some()
         };
         container.status.state == ContainerState::Shutdown
             && !self.containers_of(&container.service).any(|other| is_successor(other))
