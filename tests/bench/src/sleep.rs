@@ -39,7 +39,7 @@ fn create(world: &World, name: &str, publish: &str, delay: &str) -> f64 {
     time_process(command.arg(format!("echo > /tmp/index.html; sleep {delay}; exec httpd -f -p 80 -h /tmp")))
 }
 
-fn wait_all_asleep(world: &World) {
+fn wait_for_no_container(world: &World) {
     until("no container is left", || world.shims().is_empty().then_some(()));
 }
 
@@ -64,7 +64,7 @@ fn waking() -> Table {
         }
 
         let [ingress, published] = [Some(80), None].map(|ingress_port| {
-            wait_all_asleep(&world);
+            wait_for_no_container(&world);
             let ask = |(name, port): &(String, u16)| {
                 first_response(ingress_port.unwrap_or(*port), &format!("{name}.example"))
             };
@@ -79,25 +79,37 @@ fn waking() -> Table {
 }
 
 fn cost() -> Table {
-    let world = World::with_warren("bench-sleepers");
-    let daemons = [&world.manager, &world.agent].map(|process| process.as_ref().expect("it runs").id());
     let columns = ["shims", "Raft entries", "manager's memory", "agent's memory", "CPU of both"];
     let mut table = Table::new("sleep-cost", &format!("idle for {} s", IDLE.as_secs()), &columns);
-    let mut created = 0;
-    for sleepers in [1, 1 + SLEEPERS] {
-        for number in std::mem::replace(&mut created, sleepers)..sleepers {
-            create(&world, &format!("web-{number}"), "target=80", "0");
-        }
-        wait_all_asleep(&world);
-        // The last reports of the containers are written, and the allocator returns what it has kept.
-        sleep(IDLE);
-
-        let index = || world.manager_metrics().sum("warren_raft_log_index", &[]);
-        let [manager, agent] = daemons.map(|pid| mib(resident_mib(pid)));
-        let before = index();
-        let cpu: f64 = core_percent(IDLE, || daemons.map(processor_time)).iter().sum();
-        let counts = [world.shims().len() as f64, index() - before].map(|count| count.to_string());
-        table.row(&format!("{sleepers} asleep"), counts.into_iter().chain([manager, agent, format!("{cpu:.1} %")]));
+    let world = World::with_warren("bench-sleepers");
+    create(&world, "first", "target=80", "0");
+    table.row("1 asleep", at_rest(&world));
+    for number in 0..SLEEPERS {
+        create(&world, &format!("web-{number}"), "target=80", "0");
     }
+    table.row(&format!("{SLEEPERS} more"), at_rest(&world));
+    drop(world);
+
+    let world = World::with_warren("bench-stopped");
+    for name in (0..=SLEEPERS).map(|number| format!("web-{number}")) {
+        world.create(&name, 1, &["--stable", "0", "--init", "--publish", "target=80"], "exec httpd -f");
+        let _ = world.warren(&["service", "scale", &name, "0"]).succeeded();
+    }
+    table.row("as many without `autoscale`, scaled to 0", at_rest(&world));
     table
+}
+
+/// Measures a cluster once it has no containers.
+fn at_rest(world: &World) -> impl Iterator<Item = String> + use<> {
+    wait_for_no_container(world);
+    // The last reports of the containers are written, and the allocator returns what it has kept.
+    sleep(IDLE);
+
+    let daemons = [&world.manager, &world.agent].map(|process| process.as_ref().expect("it runs").id());
+    let index = || world.manager_metrics().sum("warren_raft_log_index", &[]);
+    let [manager, agent] = daemons.map(|pid| mib(resident_mib(pid)));
+    let before = index();
+    let cpu: f64 = core_percent(IDLE, || daemons.map(processor_time)).iter().sum();
+    let counts = [world.shims().len() as f64, index() - before].map(|count| count.to_string());
+    counts.into_iter().chain([manager, agent, format!("{cpu:.1} %")])
 }
