@@ -146,6 +146,24 @@ services:
 }
 
 #[test]
+fn clients_wait_for_a_compose_service_that_settles_before_it_listens() {
+    const COMPOSE: &str = r#"
+services:
+  web:
+    image: $IMAGE
+    init: true
+    command: sh -c 'cat /tmp/index.html && sleep 33; echo hello > /tmp/index.html; exec httpd -f -p 80 -h /tmp'
+    ports: ["8080:80"]
+    x-warren: {autoscale: {idleAfter: 5s}}
+"#;
+    let world = World::with_warren("sleep-slow");
+    let _ = Project::new(&world, COMPOSE).compose("up -d --wait").succeeded();
+    let _ = world.warren_line("ingress create site --stack shop --host 127.0.0.1 --service web --port 80").succeeded();
+    wait_asleep(&world, "shop/web");
+    assert_eq!(get("http://127.0.0.1/"), "hello\n");
+}
+
+#[test]
 fn a_broken_update_of_a_sleeping_service_fails_now() {
     let world = World::with_warren("sleep-update");
     let port = create_sleeper(&world, "web", &[], &format!("$BEFORE; {HTTPD}"));
@@ -189,8 +207,12 @@ fn a_drain_names_the_sleeper_that_it_strands() {
         serde_json::from_str(&world.warren_line("node ls --format json").succeeded()).expect("JSON");
     let drain = world.warren(&["node", "drain", nodes[0]["id"].as_str().expect("an id")]);
     assert!(format!("{drain:?}").contains("its volume data is on this node"), "{drain:?}");
-    let problem = "web is asleep and cannot wake (the node of its volume data is drained)";
+    let problem = "web cannot wake (the node of its volume data is drained)";
     until(problem, || world.warren_line("problems").stdout.contains(problem).then_some(()));
+
+    let _ = world.warren_line("service scale web 1").succeeded();
+    let health = world.warren_line("cluster health").stdout;
+    assert!(health.contains(problem), "also while it tries: {health}");
 }
 
 #[test]

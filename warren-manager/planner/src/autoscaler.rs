@@ -154,7 +154,7 @@ impl<'a> ServiceRound<'a> {
                 }
                 Err(why) => {
                     track.needed_at = uptime;
-                    remarks.push(format!("stays awake: {why}"));
+                    remarks.push(format!("does not sleep: {why}"));
                 }
             }
         }
@@ -222,9 +222,12 @@ impl<'a> ServiceRound<'a> {
         if self.state.active_deployment(&self.service.id).is_some() {
             return Err("it is being updated".to_owned());
         }
+        if self.has_ended(self.service) {
+            return Err("it has ended, and its restart policy leaves it so".to_owned());
+        }
         // Sleep must not hide a failure. A container that no node has room for is none.
         let mut placed = self.state.containers_of(&self.service.id).filter(|container| container.holds_resources());
-        if self.serving().next().is_none() || placed.any(|container| container.is_live() && !container.status.serves())
+        if self.serving().next().is_none() || placed.any(|container| container.is_live() && !container.status.answers())
         {
             return Err("not all its containers are ready".to_owned());
         }
@@ -247,7 +250,7 @@ impl<'a> ServiceRound<'a> {
 
     fn serving(&self) -> impl Iterator<Item = &'a Container> + use<'a> {
         let own = self.state.containers_of(&self.service.id).map(AsRef::as_ref);
-        own.filter(|container: &&Container| container.is_live() && container.status.serves())
+        own.filter(|container: &&Container| container.is_live() && container.status.answers())
     }
 
     /// Returns a container's load and when it was reported, unless that is too long ago.

@@ -303,8 +303,13 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
     }
     let is_up = |container: &&Arc<Container>| !container.node.as_ref().is_some_and(|node| down.contains(node));
     let phase = state.phase_of(&service.id);
-    let takes_clients = matches!(phase, v1::ScalingPhase::Awake | v1::ScalingPhase::Waking);
-    let reached = state.containers_of(&service.id).filter(|container| takes_clients && is_up(container));
+    let takes_clients = |container: &Container| match phase {
+        v1::ScalingPhase::Awake => true,
+        // Any other would refuse the clients that have waited for it.
+        v1::ScalingPhase::Waking => container.status.answers(),
+        _ => false,
+    };
+    let reached = state.containers_of(&service.id).filter(|container| takes_clients(container) && is_up(container));
     let mut endpoints: Vec<_> =
         reached.filter_map(|it| Some((it.revision.number, endpoint(state, service, it)?))).collect();
     if let Some(split) = Split::of(state, &service.id) {
@@ -332,8 +337,7 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         endpoints,
         standby,
         aliases: service.spec.aliases.clone(),
-        // A waking container would refuse the clients that have waited for it.
-        serve_unready: service.spec.serve_unready && phase == v1::ScalingPhase::Awake,
+        serve_unready: service.spec.serve_unready,
         scaling_duty: scaling_duty(service, phase).map(Into::into),
         prefer_local: service.spec.prefer_local,
         ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),

@@ -97,10 +97,10 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
     let name = service.qualified_name();
     let subject = ProblemSubject::service(service);
     let warning = |kind, message| Some(subject.has(kind, Severity::Warning, message));
-    if state.phase_of(&service.id) == v1::ScalingPhase::Asleep
+    if state.phase_of(&service.id) != v1::ScalingPhase::Awake
         && let Some(why) = state.obstacle_to_waking(service)
     {
-        return Some(subject.has(DEGRADED, Severity::Critical, format!("{name} is asleep and cannot wake ({why})")));
+        return Some(subject.has(DEGRADED, Severity::Critical, format!("{name} cannot wake ({why})")));
     }
     let may_end = service.spec.restart.condition() != v1::RestartCondition::Any;
     let is_done = |it: &Container| may_end && it.status.state == ContainerState::Complete;

@@ -447,6 +447,12 @@ impl Status {
             }
     }
 
+    /// Whether it serves, and not only because it has settled without listening.
+    #[must_use]
+    pub fn answers(&self) -> bool {
+        self.serves() && self.readiness.as_ref().is_none_or(|readiness| readiness.message.is_empty())
+    }
+
     /// Sets when readiness last changed: as in the previous status `before` if readiness is the same, else `now`.
     pub fn date_readiness(&mut self, before: &Self, now: Timestamp) {
         let serves = self.serves();

@@ -29,7 +29,7 @@ const FEATURE_SEEDS: [Seeds; 6] = [
     ("deployments", 2..=2),
     ("data", 2..=2),
     ("restores", 1..=2),
-    ("scaling", 1..=2),
+    ("scaling", 2..=3),
 ];
 
 /// The tests that `--area` and `--containerd` choose from.

@@ -15,7 +15,7 @@ use super::{rule_name, settings, shares, target};
 use crate::{
     client::{ClientArguments, qualified},
     error::Error,
-    objects::{ingress, service},
+    objects::{ingress, scaling, service},
     output::{self, Format},
 };
 
@@ -210,10 +210,11 @@ async fn show(
     let (mut ready, mut services) = (Vec::new(), Vec::new());
     for v1::IngressBackend { service_name: name, port, weight } in &backends {
         let service = service::get(client, &qualified(&ingress.stack, name)).await;
+        let suffix = service.as_ref().map_or("", scaling::suffix);
         let count = service.map(|service| service.status.unwrap_or_default().ready);
         services
             .push(json!({"service": name, "port": port, "weight": weight.unwrap_or(1), "ready": count.as_ref().ok()}));
-        let count = count.map_or_else(|error| error.to_string(), |count| count.to_string());
+        let count = count.map_or_else(|error| error.to_string(), |count| format!("{count}{suffix}"));
         ready.push(if backends.len() == 1 { count } else { format!("{name} {count}") });
     }
     document.insert("backends".to_owned(), services.into());

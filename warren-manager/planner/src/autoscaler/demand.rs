@@ -12,6 +12,8 @@ use super::TICK;
 const SAMPLES: usize = 10;
 /// A load within this share of the target changes nothing.
 const TOLERANCE: f64 = 0.1;
+/// A replica with this multiple of both the target and an equal share is pointed out.
+const UNEVEN: f64 = 1.75;
 /// Minimum time between two changes, so that a moving mean takes few steps. It ends before the fifth tick.
 const PAUSE: Duration = Duration::from_millis(4500);
 /// A service is scaled down to what the highest load of this time needed.
@@ -28,6 +30,7 @@ pub(super) struct Usage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Total {
     sum: f64,
+    highest: f64,
     reported: u32,
     missing: u32,
 }
@@ -63,6 +66,7 @@ impl Total {
         match figure.filter(|figure| figure.is_finite() && *figure >= 0.0) {
             Some(figure) => {
                 self.sum += figure;
+                self.highest = self.highest.max(figure);
                 self.reported += 1;
             }
             None => self.missing += 1,
@@ -128,7 +132,18 @@ impl Demands {
     /// Describes the present load, if there is a target.
     pub(super) fn describe(&self) -> Option<String> {
         let (at, latest) = self.recent.front()?;
-        Some(if self.unknown_at == *at { "its load is not fully known".to_owned() } else { latest.to_string() })
+        if self.unknown_at == *at {
+            return Some("its load is not fully known".to_owned());
+        }
+        let totals = self.samples.iter().map(|usage| match latest {
+            Demand::Cpu { .. } => usage.cpu_millis,
+            Demand::Requests { .. } => usage.requests,
+        });
+        let share = totals.clone().map(|total| total.highest).sum::<f64>() / totals.map(|total| total.sum).sum::<f64>();
+        let is_uneven = share * latest.replicas() >= UNEVEN && share * f64::from(self.replicas) >= UNEVEN;
+        let hint = is_uneven
+            .then(|| format!(", but one replica has {:.0} %: do its clients keep their connections?", 100.0 * share));
+        Some(format!("{latest}{}", hint.unwrap_or_default()))
     }
 }
 
@@ -152,6 +167,22 @@ impl fmt::Display for Demand {
         match *self {
             Self::Cpu { millis, target } => write!(f, "{:.2} cores, target {} for each", millis / 1e3, target / 1e3),
             Self::Requests { rate, target } => write!(f, "{rate:.1} requests/s, target {target} for each"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_that_stays_with_one_replica_is_pointed_out() {
+        let targets = v1::Autoscale { requests_per_second: Some(10), ..Default::default() };
+        for (rates, is_uneven) in [([30.0, 0.0, 0.0], true), ([40.0, 30.0, 30.0], false), ([9.0, 0.0, 0.0], false)] {
+            let (mut demands, mut usage) = (Demands::default(), Usage::default());
+            rates.into_iter().for_each(|rate| usage.requests.add(Some(rate)));
+            (1..=10).for_each(|ticks| demands.record(TICK * ticks, 3, &targets, usage));
+            assert_eq!(demands.describe().unwrap().contains("one replica has"), is_uneven, "{rates:?}");
         }
     }
 }

@@ -34,7 +34,10 @@ fn await_dependencies(deployment: &mut Deployment, survey: &Survey<'_>) -> Await
     if let Some(unmet) = unmet {
         return if unmet.is_under_way(survey.view.state) { Awaited::Others } else { Awaited::Progress };
     }
-    if survey.view.state.phase_of(&deployment.service) == ScalingPhase::Waking {
+    // The update may be the remedy for an old version that does not start.
+    let has_crashed =
+        survey.count(|it| it.slot.containers.first().is_some_and(|last| last.status.state.is_failure())) > 0;
+    if survey.view.state.phase_of(&deployment.service) == ScalingPhase::Waking && !has_crashed {
         deployment.obstacle = Some("waits until the old version is awake".to_owned());
         return Awaited::Others;
     }

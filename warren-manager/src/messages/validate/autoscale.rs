@@ -24,15 +24,15 @@ pub(super) fn check(spec: &mut v1::ServiceSpec) -> Result<(), Invalid> {
         return invalid("spec.autoscale", "is not for a global service: it has one container on every node");
     }
     targets(&autoscale, spec.resources.and_then(|resources| resources.limits).unwrap_or_default())?;
-    bounds(&mut autoscale)?;
     if autoscale.min_replicas() > 0 && autoscale.idle_after.is_some() {
         return invalid(IDLE_AFTER, "needs a minimum of 0 replicas");
     }
+    bounds(&mut autoscale)?;
     if autoscale.min_replicas() == 0 {
-        let idle_after = autoscale.idle_after.map_or(Ok(DEFAULT_IDLE_AFTER), |wire| limited(IDLE_AFTER, &wire))?;
-        if idle_after < MIN_IDLE_AFTER {
-            return invalid(IDLE_AFTER, format!("is less than {} s", MIN_IDLE_AFTER.as_secs()));
-        }
+        let stated = autoscale.idle_after.map_or(Ok(DEFAULT_IDLE_AFTER), |wire| limited(IDLE_AFTER, &wire));
+        let Some(idle_after) = stated.ok().filter(|stated| *stated >= MIN_IDLE_AFTER) else {
+            return invalid(IDLE_AFTER, format!("is not between {} s and 24 h", MIN_IDLE_AFTER.as_secs()));
+        };
         autoscale.idle_after = Some(idle_after.into());
         if let Some(why) = obstacle_to_sleep(spec) {
             return invalid("spec.autoscale", format!("the service cannot sleep: {why}"));
@@ -142,12 +142,8 @@ mod tests {
             (json!({"minReplicas": 5, "maxReplicas": 4, "cpuMillis": 1}), json!({}), "5 is above the maximum of 4"),
             (json!({"maxReplicas": 4, "cpuMillis": 70_000}), json!({}), "not in percent"),
             (json!({"maxReplicas": 4, "requestsPerSecond": 0}), json!({}), "more than 0"),
-            (
-                json!({"minReplicas": 1, "maxReplicas": 2, "cpuMillis": 1, "idleAfter": "60s"}),
-                json!({}),
-                "minimum of 0",
-            ),
-            (json!({"idleAfter": "1s"}), json!({}), "less than 5 s"),
+            (json!({"minReplicas": 1, "idleAfter": "60s"}), json!({}), "minimum of 0"),
+            (json!({"idleAfter": "1s"}), json!({}), "not between 5 s and 24 h"),
             (follows.clone(), json!({"resources": {"limits": {"cpuMillis": 500}}}), "below the CPU limit"),
             (follows, json!({"global": {}}), "global service"),
             (sleeps.clone(), json!({"container": {"network": "NETWORK_MODE_HOST"}}), "no network of their own"),
