@@ -75,7 +75,8 @@ fn only_new_containers_wake_a_service_and_are_deployed() {
     Arc::make_mut(&mut web.spec.container).image = "next".into();
     apply(&mut state, [put(web.clone())]);
     assert_eq!(scaling(&state), (Waking, 1));
-    assert!(state.active_deployment(&web.id).unwrap().is_trial);
+    let deployment = state.active_deployment(&web.id).unwrap();
+    assert!(deployment.is_trial && deployment.keeps_old(), "the old revision wakes first");
 }
 
 #[test]
