@@ -128,8 +128,11 @@ impl<'a> ServiceRound<'a> {
             ScalingPhase::FallingAsleep => self.while_falling_asleep(track),
             ScalingPhase::Asleep => self.need().map(|why| self.step(ScalingPhase::Waking, replicas, why)),
             // After the timeout it is a service without a ready container: that refuses clients, and is a problem.
-            ScalingPhase::Waking => (self.serving().next().is_some() || uptime - track.phase_since >= WAKE_TIMEOUT)
-                .then(|| self.step(ScalingPhase::Awake, replicas, String::new())),
+            ScalingPhase::Waking => {
+                let answers = self.serving().any(|container| container.status.answers());
+                let is_over = answers || uptime - track.phase_since >= WAKE_TIMEOUT;
+                is_over.then(|| self.step(ScalingPhase::Awake, replicas, String::new()))
+            }
         };
         plan.steps.extend(step);
     }
@@ -250,7 +253,7 @@ impl<'a> ServiceRound<'a> {
 
     fn serving(&self) -> impl Iterator<Item = &'a Container> + use<'a> {
         let own = self.state.containers_of(&self.service.id).map(AsRef::as_ref);
-        own.filter(|container: &&Container| container.is_live() && container.status.answers())
+        own.filter(|container: &&Container| container.is_live() && container.status.serves())
     }
 
     /// Returns a container's load and when it was reported, unless that is too long ago.
