@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Programs from Debian that a node and the tests need, with their packages.
-const PROGRAMS: [(&str, &str); 16] = [
+const PROGRAMS: [(&str, &str); 17] = [
     ("apparmor_parser", "apparmor"),
     ("busybox", "busybox-static"),
     ("dnsmasq", "dnsmasq-base"),
@@ -26,6 +26,7 @@ const PROGRAMS: [(&str, &str); 16] = [
     ("unshare", "util-linux"),
     ("runc", "runc"),
     ("crun", "crun"),
+    ("tini-static", "tini"),
     ("containerd", "containerd"),
     ("containerd-shim-runc-v2", "containerd"),
     ("ctr", "containerd"),
@@ -98,6 +99,9 @@ pub(super) fn programs_archive(architecture: Architecture, directory: &Path) -> 
     }
     let mut programs = Vec::new();
     symlink("/run", root.join("var/run"))?;
+    // The agent looks for an init program there.
+    fs::create_dir_all(root.join("usr"))?;
+    symlink("/bin", root.join("usr/bin"))?;
     for (program, _) in PROGRAMS {
         let found = system.find(program).with_context(|| format!("{program} is missing"))?;
         fs::copy(&found, root.join("bin").join(program))?;
