@@ -7,10 +7,14 @@ use warren_manager::state::SCHEMA;
 use warren_tests::{
     Answer, Cli as _, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
     cluster::{self, Manager},
-    is_first_release, of_previous_release, until,
+    free_port, is_first_release, of_previous_release, until,
 };
 
-use crate::{backups::state_recovery::assert_all_in_default, ingress::serving::curl};
+use crate::{
+    backups::state_recovery::assert_all_in_default,
+    ingress::serving::curl,
+    scaling::{HTTPD, SLEEPY, wait_asleep},
+};
 
 #[test]
 fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
@@ -84,6 +88,30 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
         let outcome = requests.stop();
         assert!(outcome.failed.is_empty(), "{outcome:?}");
     }
+}
+
+#[test]
+fn a_service_sleeps_only_while_its_agent_can_wake_it() {
+    let mut world = World::with_warren("release-sleep");
+    let port = free_port();
+    world.create("web", 1, &[&SLEEPY[..], &["--publish", &format!("{port}:80")]].concat(), HTTPD);
+    wait_asleep(&world, "web");
+
+    assert!(world.agent.take().expect("it runs").terminate().success());
+    let mut previous = of_previous_release(world.agent_command());
+    world.agent = Some(Process::start("agent", &mut previous, world.directory.path()));
+    world.wait_ready();
+    let help = World::run(of_previous_release(world.warren_command()).args(["service", "create", "--help"]));
+    if !help.succeeded().contains("--idle-after") {
+        until("it is awake", || {
+            world.warren_line("why web").stdout.contains("does not sleep: the agent").then_some(())
+        });
+    }
+    assert_eq!(curl(&[&format!("http://127.0.0.1:{port}/")]).stdout, "hello\n");
+
+    assert!(world.agent.take().expect("it runs").terminate().success());
+    world.start_agent(&[]);
+    wait_asleep(&world, "web");
 }
 
 #[test]

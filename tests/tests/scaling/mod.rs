@@ -8,8 +8,8 @@ use serde_json::Value;
 use warren_tests::{Cli, run, until};
 
 /// Answers `/` with "hello", on port 80.
-const HTTPD: &str = "mkdir -p /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 80 -h /tmp/www";
-const SLEEPY: [&str; 3] = ["--idle-after", "5s", "--init"];
+pub(crate) const HTTPD: &str = "mkdir -p /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 80 -h /tmp/www";
+pub(crate) const SLEEPY: [&str; 3] = ["--idle-after", "5s", "--init"];
 
 fn inspect(cli: &impl Cli, service: &str) -> Value {
     serde_json::from_str(&cli.warren(&["service", "inspect", service, "--format", "json"]).succeeded()).expect("JSON")
