@@ -1,10 +1,13 @@
+use std::sync::Arc;
+
 use warren_manager_state::{
-    Change, ContainerState, SCHEMA,
+    Change, ContainerState, Readiness, SCHEMA, Status,
     fixtures::{apply, container, founded, node, observe, put, service},
 };
 use warren_proto::v1::ScalingPhase::*;
 
 use super::*;
+use crate::{Health, dependencies::holding_up, reconciler};
 
 /// A leader with one node, on which containers are ready as soon as they are wanted.
 struct Leader {
@@ -36,6 +39,15 @@ fn named(name: &str, autoscale: v1::Autoscale) -> Service {
     let mut service = service(name, name, 1);
     service.spec.autoscale = Some(autoscale);
     service
+}
+
+fn start(service: &Service, slot: u32, now: u64) -> [Change; 3] {
+    let id = format!("{}-{slot}", service.spec.name);
+    [
+        Change::CreateContainer(Box::new(container(&id, service, slot, now))),
+        Change::Assign { id: id.as_str().into(), node: "n".into(), at: Timestamp(now) },
+        observe(&id, "n", ContainerState::Running, now),
+    ]
 }
 
 impl Leader {
@@ -96,10 +108,7 @@ impl Leader {
             let surplus = own.iter().filter(|it| it.slot > scaling.desired());
             changes.extend(surplus.map(|it| Change::DeleteContainer { id: it.id.clone() }));
             for slot in (own.len() as u32 + 1..=scaling.desired()).filter(|_| self.is_starting) {
-                let id = format!("{}-{slot}", service.spec.name);
-                changes.push(Change::CreateContainer(Box::new(container(&id, service, slot, now))));
-                changes.push(Change::Assign { id: id.as_str().into(), node: "n".into(), at: Timestamp(now) });
-                changes.push(observe(&id, "n", ContainerState::Running, now));
+                changes.extend(start(service, slot, now));
             }
         }
         apply(&mut self.state, changes);
@@ -118,6 +127,13 @@ impl Leader {
         };
         let containers = self.state.containers().map(|it| (it.id.to_string(), load.clone())).collect();
         self.loads.insert("n".into(), NodeLoad { at: Duration::from_secs(self.seconds), containers });
+    }
+
+    fn update(&mut self, name: &str) {
+        let mut next = Service::clone(self.state.service(&name.into()).unwrap());
+        next.generation += 1;
+        Arc::make_mut(&mut next.spec.container).image = "next".to_owned();
+        apply(&mut self.state, [put(next)]);
     }
 
     fn desired(&self) -> u32 {
@@ -179,6 +195,18 @@ fn the_higher_demand_decides_and_a_starting_container_has_none() {
 }
 
 #[test]
+fn a_worker_that_listens_on_none_of_its_ports_is_scaled() {
+    let mut leader = Leader::of(following(4));
+    leader.idle(1);
+    let mut status = Box::new(Status::new(ContainerState::Running, "", Timestamp(1000)));
+    status.readiness =
+        Some(Readiness { ipv4: true, ipv6: false, message: "not listening".into(), since: Timestamp(1000) });
+    apply(&mut leader.state, [Change::Observe { id: "web-1".into(), node: "n".into(), status }]);
+    leader.run(15, |_| Some(150.0));
+    assert_eq!(leader.desired(), 2);
+}
+
+#[test]
 fn without_reports_nothing_is_scaled_down_or_put_to_sleep() {
     let mut leader =
         Leader::of(v1::Autoscale { min_replicas: Some(0), idle_after: sleeping().idle_after, ..following(4) });
@@ -234,8 +262,31 @@ fn a_dependency_wakes_with_its_dependant_and_sleeps_after_it() {
     leader.calls.insert("web".into(), "a client".to_owned());
     leader.idle(2);
     assert_eq!([leader.phase("web"), leader.phase("db")], [Waking; 2]);
-    let unmet = crate::dependencies::holding_up(&leader.state, &web).unwrap();
+    let unmet = holding_up(&leader.state, &web).unwrap();
     assert_eq!(unmet.to_string(), "waits for service db to be ready");
+
+    apply(&mut leader.state, start(&named("db", sleeping()), 1, leader.seconds * 1000));
+    leader.update("db");
+    assert!(holding_up(&leader.state, &web).is_none(), "the old version of db serves");
+}
+
+#[test]
+fn an_update_waits_until_the_old_version_is_awake_or_has_crashed() {
+    let mut leader = Leader::of(sleeping());
+    leader.until(Asleep);
+    leader.idle(1);
+    leader.update("web");
+    let reconcile = |state: &mut State| {
+        let plan = reconciler::plan(state, |_| Health::Ready, Timestamp(100_000));
+        let changes = plan.into_changes(state, |_| "old".into(), Timestamp(100_000));
+        apply(state, changes);
+        state.active_deployment(&"web".into()).unwrap().obstacle.clone()
+    };
+    assert_eq!(reconcile(&mut leader.state).as_deref(), Some("waits until the old version is awake"));
+
+    let assign = Change::Assign { id: "old".into(), node: "n".into(), at: Timestamp(100_000) };
+    apply(&mut leader.state, [assign, observe("old", "n", ContainerState::Failed, 100_000)]);
+    assert_eq!(reconcile(&mut leader.state), None);
 }
 
 #[test]
