@@ -8,7 +8,7 @@ use warren_agent_ebpf::abi::{
     counter, group,
 };
 use warren_histogram::Histogram;
-use warren_telemetry::{Exemplars, Exponential, Measurement, Series, exponential};
+use warren_telemetry::{Exponential, Measurement, Series, exponential};
 
 use super::{
     Error, GroupLabels, Groups, Maps,
@@ -89,23 +89,7 @@ fn add_group(directory: &Path, group: u32) -> Result<(), Error> {
 
 fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {
     series.push(Series::new("warren_workload_overflows_total", &[], Measurement::Counter(groups.overflows() as f64)));
-    let mut durations = BTreeMap::<(u32, GroupLabels), (Histogram, Exemplars)>::new();
-    for (key, histogram) in maps.container_durations() {
-        let which = u32::from(key.kind);
-        // Only containers with declared ports become ready.
-        if histogram.count() > 0 || (key.group >= group::FIRST_ASSIGNED && which != duration::READY) {
-            let entry = durations.entry((which, groups.labels(key.group)));
-            let (sum, exemplars) = entry.or_insert((Histogram::EMPTY, Exemplars::default()));
-            sum.merge(&histogram);
-            exemplars.extend(groups.exemplars(key.group, Timed::Container(which)));
-        }
-    }
-    for ((which, labels), (histogram, exemplars)) in durations {
-        let Some((_, metric)) = DURATIONS.iter().find(|(duration, _)| *duration == which) else { continue };
-        let labels = with(&labels, &[("source", "kernel")]);
-        let histogram = Exponential { exemplars, ..exponential(&histogram) };
-        series.push(Series::new(metric, &labels, Measurement::from(histogram)));
-    }
+    add_durations(maps, groups, series);
     let mut counts = BTreeMap::<(u32, GroupLabels), u64>::new();
     for (key, count) in maps.container_counts() {
         // Counters begin with 0, so that the first event is an increase.
@@ -119,4 +103,25 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
         series.push(Series::new(metric, &with(&labels, reason.as_slice()), Measurement::Counter(count as f64)));
     }
     Ok(())
+}
+
+/// Reads one series at a time: a histogram takes 2 KiB until its empty buckets are dropped, and each group has four.
+fn add_durations(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) {
+    let written = maps.written();
+    let mut keys = BTreeMap::<(u32, GroupLabels), Vec<RecordKey>>::new();
+    for key in written.durations.keys().flatten() {
+        keys.entry((key.kind.into(), groups.labels(key.group))).or_default().push(key);
+    }
+
+    for ((which, labels), keys) in keys {
+        let Some((_, metric)) = DURATIONS.iter().find(|(duration, _)| *duration == which) else { continue };
+        let mut sum = Histogram::EMPTY;
+        keys.iter().flat_map(|key| written.durations.get(key, 0)).for_each(|histogram| sum.merge(&histogram));
+        // Only containers with declared ports become ready.
+        if sum.count() > 0 || (which != duration::READY && keys.iter().any(|key| key.group >= group::FIRST_ASSIGNED)) {
+            let exemplars = keys.iter().flat_map(|key| groups.exemplars(key.group, Timed::Container(which))).collect();
+            let histogram = Exponential { exemplars, ..exponential(&sum) };
+            series.push(Series::new(metric, &with(&labels, &[("source", "kernel")]), histogram.into()));
+        }
+    }
 }

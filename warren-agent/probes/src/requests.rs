@@ -164,14 +164,16 @@ fn list<K: Pod + Eq + std::hash::Hash, V: Pod>(map: &Hash<K, V>, capacity: u32) 
 
 fn served_series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {
     let requests = RequestMaps::open(maps.directory())?;
-    let mut sums = BTreeMap::new();
+    let mut by_group = BTreeMap::<_, Vec<_>>::new();
     for edge in requests.by_edge.keys().flatten().filter(|edge| edge.kind == SERVED) {
         if let Some(group) = groups.resolve(edge.group) {
-            sums.entry(group).or_insert(RequestTally::NONE).merge(&requests.of_edge(&edge));
+            by_group.entry(group).or_default().push(edge);
         }
     }
-    for (group, requests) in &sums {
-        OF_SERVERS.export(requests, &groups.labels(*group), series);
+    for (group, edges) in by_group {
+        let mut sum = RequestTally::NONE;
+        edges.iter().for_each(|edge| sum.merge(&requests.of_edge(edge)));
+        OF_SERVERS.export(&sum, &groups.labels(group), series);
     }
     Ok(())
 }
