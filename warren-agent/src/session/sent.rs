@@ -1,34 +1,32 @@
 //! The telemetry that a manager has received in this session, so that only changes are sent.
 
-use std::collections::HashMap;
-
 use prost::Message as _;
 use warren_proto::v1;
-use warren_telemetry::{Key, Series};
+use warren_telemetry::{Labels, Series};
 
 /// Maximum size of what is sent in one message, in bytes. Managers accept much more.
 pub(super) const MAX_PART: usize = 1 << 20;
 
-/// The series that a manager has received in one session.
+/// The series that a manager has received in one session, in the order of their keys.
 #[derive(Debug, Default)]
-pub(super) struct SentTelemetry(Option<HashMap<Key, Series>>);
+pub(super) struct SentTelemetry(Option<Vec<Series>>);
 
 impl SentTelemetry {
     /// Returns the next snapshot. It has only the series that have changed, or all of them: at first, when a series has
     /// disappeared, and for managers that do not support increments.
     ///
     /// A snapshot that is too large for one message is split. All parts but the first are incremental.
-    pub(super) fn next(&mut self, series: Vec<Series>, takes_increments: bool) -> Vec<v1::TelemetrySnapshot> {
-        let now: HashMap<_, _> =
-            series.into_iter().map(|series| ((series.metric, series.labels.clone()), series)).collect();
-        let before = self.0.take().filter(|before| takes_increments && before.keys().all(|key| now.contains_key(key)));
-        let has_changed =
-            |entry: &(&Key, &Series)| before.as_ref().is_none_or(|known| known.get(entry.0) != Some(entry.1));
-        let series = now.iter().filter(has_changed).map(|(_, series)| series.to_proto());
+    pub(super) fn next(&mut self, mut now: Vec<Series>, takes_increments: bool) -> Vec<v1::TelemetrySnapshot> {
+        // Of several with one key, the last counts.
+        now.reverse();
+        now.sort_by(|one, other| key(one).cmp(&key(other)));
+        now.dedup_by(|one, other| key(one) == key(other));
+
+        let changed = self.0.take().filter(|_| takes_increments).and_then(|before| changes(&before, &now));
         let begin = |incremental| v1::TelemetrySnapshot { incremental, ..Default::default() };
-        let mut parts = vec![begin(before.is_some())];
+        let mut parts = vec![begin(changed.is_some())];
         let mut bytes = 0;
-        for series in series {
+        for series in changed.as_ref().unwrap_or(&now).iter().map(Series::to_proto) {
             let length = series.encoded_len();
             if takes_increments && bytes > 0 && bytes + length > MAX_PART {
                 parts.push(begin(true));
@@ -42,6 +40,18 @@ impl SentTelemetry {
         self.0 = Some(now);
         parts
     }
+}
+
+fn key(series: &Series) -> (&str, &Labels) {
+    (series.metric, &series.labels)
+}
+
+/// Returns the series that are new or have changed, unless one has disappeared.
+fn changes(before: &[Series], now: &[Series]) -> Option<Vec<Series>> {
+    let mut before = before.iter().peekable();
+    let changed = now.iter().filter(|series| before.next_if(|known| key(known) == key(series)) != Some(series));
+    let changed = changed.cloned().collect();
+    before.next().is_none().then_some(changed)
 }
 
 #[cfg(test)]
@@ -79,6 +89,8 @@ mod tests {
         assert_eq!(next(vec![series("a", 1.0), series("b", 1.0)], true), all(), "at first");
         assert_eq!(next(vec![series("a", 1.0), series("b", 1.0)], true), (String::new(), true));
         assert_eq!(next(vec![series("a", 1.0), series("b", 2.0)], true), ("b".to_owned(), true));
+        let twice = vec![series("b", 7.0), series("a", 1.0), series("b", 2.0)];
+        assert_eq!(next(twice, true), (String::new(), true), "the last counts");
         assert_eq!(next(vec![series("c", 0.0), series("a", 1.0), series("b", 2.0)], true), ("c".to_owned(), true));
         assert_eq!(next(vec![series("a", 1.0), series("b", 2.0)], true), all(), "one is gone");
         assert_eq!(next(vec![series("d", 1.0), series("b", 2.0)], true), ("bd".to_owned(), false), "one for another");
