@@ -52,8 +52,8 @@ pub struct Signals {
 /// The signals of one service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServiceSignals {
-    /// By measure and subject.
-    tracks: BTreeMap<Measure, BTreeMap<String, Track>>,
+    /// By measure and subject. Boxed, because most measures have one, and a map takes room for eleven.
+    tracks: BTreeMap<Measure, BTreeMap<String, Box<Track>>>,
     /// The rounds in which it has had traffic, and has not failed most of it.
     rounds: u32,
     /// Until when its replicas are followed.
@@ -246,12 +246,12 @@ impl ServiceSignals {
     }
 
     pub(crate) fn get(&self, measure: Measure, subject: &str) -> Option<&Track> {
-        self.tracks.get(&measure)?.get(subject)
+        self.tracks.get(&measure)?.get(subject).map(Box::as_ref)
     }
 
     /// Returns the tracks of a measure with their subjects.
     pub(crate) fn all(&self, measure: Measure) -> impl Iterator<Item = (&str, &Track)> {
-        self.tracks.get(&measure).into_iter().flatten().map(|(subject, track)| (subject.as_str(), track))
+        self.tracks.get(&measure).into_iter().flatten().map(|(subject, track)| (subject.as_str(), &**track))
     }
 
     /// Returns the tracks of its own requests: first that of the ingress, which has the users' view.
@@ -268,9 +268,9 @@ impl ServiceSignals {
             if subject == LOCALHOST || tracks.len() >= if is_host { MAX_HOSTS } else { MAX_SUBJECTS } {
                 return None;
             }
-            tracks.insert(subject.to_owned(), Track::new(at));
+            tracks.insert(subject.to_owned(), Box::new(Track::new(at)));
         }
-        tracks.get_mut(subject)
+        tracks.get_mut(subject).map(Box::as_mut)
     }
 
     fn learn(&mut self, now: Seconds, interval: Seconds) {
