@@ -203,7 +203,9 @@ impl ServiceSignals {
         if let Some(fault) = fault {
             counts.failed = amount;
             counts.unanswered = if matches!(fault, UNANSWERED | MAYBE_UNANSWERED | "timeout") { amount } else { 0.0 };
-            fault.clone_into(&mut track.fault);
+            if amount >= track.since(at - at % STEP).failed {
+                fault.clone_into(&mut track.fault);
+            }
         }
         // Earlier agents cannot read HTTP/2.
         let is_unreadable = increase.labels.get("protocol").is_some_and(|protocol| {

@@ -36,7 +36,7 @@ pub(crate) struct Track {
     steps: VecDeque<(Seconds, Counts)>,
     /// The time of the latest step, which may be gone.
     pub(crate) last: Seconds,
-    /// How an operation has last failed.
+    /// How most operations have failed in the last step with failures.
     pub(crate) fault: String,
     pub(crate) usual: Option<Usual>,
     /// The healthy periods with traffic, oldest first.

@@ -328,3 +328,25 @@ fn load_explains_a_delay_and_late_errors_to_a_verdict_but_no_prompt_ones() {
         );
     }
 }
+
+#[test]
+fn the_most_frequent_fault_of_a_report_is_named_in_any_order() {
+    for faults in [[("refused", 99), ("timeout", 1)], [("timeout", 1), ("refused", 99)]] {
+        let mut shop = Shop::new(2).run(60, &WELL);
+        for _ in 0..10 {
+            for (result, count) in faults {
+                let series = counter("tcp_connects", &[("peer", "db"), ("result", result)], count);
+                let signal = v1::ActivitySignal::Connects;
+                let increase = Baselines::default().increase(&series, true, Duration::ZERO).unwrap();
+                shop.signals.of("api".into()).add(
+                    shop.now,
+                    signal,
+                    &topic::Topic::new(signal, &series.labels),
+                    &increase,
+                );
+            }
+            shop = shop.run(2, &API_FAILS[..1]);
+        }
+        assert!(shop.why().ends_with("connections to db are refused"), "{}", shop.why());
+    }
+}
