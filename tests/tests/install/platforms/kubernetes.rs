@@ -188,6 +188,9 @@ fn a_fault_is_followed_through_a_service_to_another_node() {
         assert_eq!(Vec::from_iter(metrics.matching("warren_dns_name_failures_total", &["pay.test"])), []);
     }
 
+    until("the front's log has a healthy past", || {
+        (machine.metrics(1).sum("warren_tcp_requests_total", &["\"front\"", "result=\"ok\""]) >= 60.0).then_some(())
+    });
     machine.run("kubectl exec deploy/stock -- killall httpd");
     let told = machine.until_why(1, "front-0", "for shop/api, ask the agent on node-2");
     assert!(told.contains("wget: server returned error"), "{told}");
