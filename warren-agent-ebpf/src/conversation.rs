@@ -206,6 +206,21 @@ impl Conversation {
         observation
     }
 
+    /// Handles data of HTTP/2 where its streams are not followed.
+    ///
+    /// Each turn of the server counts as answered, so that the connection does not seem idle. It is not timed and never
+    /// overdue, because many frames of a client get no response.
+    #[inline(always)]
+    pub fn sent_unread_frames(&mut self, from: http2::Side) -> Observation {
+        match from {
+            http2::Side::Client => {
+                self.awaits = awaits::EVENT;
+                Observation::default()
+            }
+            http2::Side::Server => self.answer(Ending::Answered, 0),
+        }
+    }
+
     /// Handles the client's FIN. Some clients send it before they read the response.
     #[inline(always)]
     pub fn client_left(&mut self, now: u64) -> Observation {

@@ -69,13 +69,35 @@ pub(crate) fn request_sockets(ctx: SockOpsContext) -> u32 {
 
 #[cgroup_skb(egress)]
 pub(crate) fn request_egress(ctx: SkBuffContext) -> i32 {
-    passing(ctx.skb.skb, Direction::Egress);
+    if let Some(http2_sender) = count_sent(ctx.skb.skb) {
+        streams::read_frames(ctx.skb.skb, http2_sender as u64);
+    }
     PROCEED.into()
 }
 
 #[cgroup_skb(ingress)]
 pub(crate) fn request_ingress(ctx: SkBuffContext) -> i32 {
-    passing(ctx.skb.skb, Direction::Ingress);
+    if let Some(http2_sender) = count_received(ctx.skb.skb) {
+        streams::read_frames(ctx.skb.skb, http2_sender as u64);
+    }
+    PROCEED.into()
+}
+
+/// Takes the place of [`request_egress`] on a kernel that refuses the reader of HTTP/2.
+#[cgroup_skb(egress)]
+pub(crate) fn turns_egress(ctx: SkBuffContext) -> i32 {
+    if let Some(http2_sender) = count_sent(ctx.skb.skb) {
+        count_turn(ctx.skb.skb, http2_sender);
+    }
+    PROCEED.into()
+}
+
+/// The same for [`request_ingress`].
+#[cgroup_skb(ingress)]
+pub(crate) fn turns_ingress(ctx: SkBuffContext) -> i32 {
+    if let Some(http2_sender) = count_received(ctx.skb.skb) {
+        count_turn(ctx.skb.skb, http2_sender);
+    }
     PROCEED.into()
 }
 
@@ -177,11 +199,28 @@ fn is_reset_by_client(socket: &Socket) -> bool {
     has_received_it == (socket.edge.kind == SERVED)
 }
 
+/// [`passing`] for a packet that is sent.
+///
+/// Not inlined, so that its stack is free again when the frames of HTTP/2 are read. A chain of calls has 512 bytes.
+#[inline(never)]
+fn count_sent(packet: *mut __sk_buff) -> Option<Side> {
+    passing(packet, Direction::Egress)
+}
+
+/// The same for a packet that is received.
+#[inline(never)]
+fn count_received(packet: *mut __sk_buff) -> Option<Side> {
+    passing(packet, Direction::Ingress)
+}
+
+/// Passes a packet's data to its socket's [`Conversation`]. Data of HTTP/2 is left to the caller: only for that, it
+/// returns the side that has sent it.
 #[inline(always)]
-fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<()> {
+fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<Side> {
     let segment = DataSegment::of(packet)?;
     if is_paused() {
-        return lost(counter::REQUESTS_RELOAD);
+        lost(counter::REQUESTS_RELOAD);
+        return None;
     }
     let socket = match listed(segment.cookie()) {
         Some(socket) => socket,
@@ -198,10 +237,18 @@ fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<()> {
             if is_from_server { conversation.server_sent(&segment) } else { conversation.client_sent(&segment) };
         record(socket, observation);
     }
-    if socket.conversation.protocol == protocol::HTTP2 {
-        streams::read_frames(packet, is_from_server.into());
+    if socket.conversation.protocol != protocol::HTTP2 {
+        return None;
     }
-    Some(())
+    Some(if is_from_server { Side::Server } else { Side::Client })
+}
+
+/// Handles data of HTTP/2 without reading it.
+#[inline(always)]
+fn count_turn(packet: *mut __sk_buff, from: Side) -> Option<()> {
+    let socket = listed(DataSegment::of(packet)?.cookie())?;
+    let observation = socket.conversation.sent_unread_frames(from);
+    record(socket, observation)
 }
 
 #[inline(always)]

@@ -6,6 +6,7 @@ mod contention;
 mod dns;
 mod failing_names;
 mod lifecycle;
+mod object;
 mod packets;
 mod reload;
 mod requests;

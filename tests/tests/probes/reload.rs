@@ -1,4 +1,4 @@
-//! Counts stay right while the eBPF programs are replaced, and an optional probe fails alone.
+//! Counts stay right while the eBPF programs are replaced, and an optional probe or a part of a probe fails alone.
 
 use std::{
     fs,
@@ -8,11 +8,14 @@ use std::{
 
 use tokio::net::TcpSocket;
 use warren_agent::{host::HostPaths, probes::OBJECT};
-use warren_tests::{Answer, DnsServer, Metrics, Process, Transport, World, ask, until};
+use warren_tests::{Answer, Cli as _, DnsServer, Metrics, Process, Transport, World, ask, image_name, until};
 
 use crate::{
     clusters::conditions::until_condition,
-    probes::lifecycle::{layout, unshared},
+    probes::{
+        lifecycle::{layout, unshared},
+        object,
+    },
 };
 
 /// A process in the world's cgroup that works in rounds: a DNS query that fails, and a connection that is refused.
@@ -75,13 +78,27 @@ fn position(bytes: &[u8], part: &[u8]) -> usize {
 
 /// Returns the command with a copy of the agent whose eBPF object differs, in the padding of its ELF header.
 pub(crate) fn of_another_build(world: &World, command: &Command) -> Command {
+    const PADDING: usize = 15;
+    with_patched_object(world, command, &[PADDING], &[1])
+}
+
+/// Returns the command with a copy of the agent in which the kernel refuses these functions of the eBPF object.
+pub(super) fn with_refused(world: &World, functions: &[&str], command: &Command) -> Command {
+    /// `r0 = r9`, which no function has set at its beginning.
+    const READ_OF_UNSET_REGISTER: [u8; 8] = [0xbf, 0x90, 0, 0, 0, 0, 0, 0];
+    let offsets: Vec<_> = functions.iter().map(|name| object::functions()[name].start).collect();
+    with_patched_object(world, command, &offsets, &READ_OF_UNSET_REGISTER)
+}
+
+fn with_patched_object(world: &World, command: &Command, offsets: &[usize], patch: &[u8]) -> Command {
     // Up to the machine, which is BPF.
     const HEADER_LEN: usize = 20;
-    const PADDING: usize = 15;
     let (own, other) = (command.get_program(), world.path("warren-agent"));
     let mut program = fs::read(own).expect("readable");
     let object = position(&program, &OBJECT[..HEADER_LEN]);
-    program[object + PADDING] = 1;
+    for offset in offsets {
+        program[object + offset..][..patch.len()].copy_from_slice(patch);
+    }
     fs::write(&other, program).expect("writable");
     fs::set_permissions(&other, fs::metadata(own).expect("there").permissions()).expect("ours");
     let mut changed = Command::new(other);
@@ -226,4 +243,46 @@ fn a_missing_field_loses_only_its_probe_and_is_a_condition() {
     assert_eq!(up(&world), [1.0, 1.0, 0.0, 1.0].map(Some));
     let said = until_condition(&world, "node-1", "probe_failed", true);
     assert!(said.starts_with("tcp: ") && said.contains("no sk_err_soft in struct sock"), "{said}");
+}
+
+#[test]
+fn a_node_names_the_parts_that_its_kernel_refuses_and_runs_the_rest() {
+    let mut world = World::with_containerd("no-parts");
+    world.start_manager();
+    let mut agent = with_refused(&world, &["read_frame", "on_socket_state"], &world.agent_command());
+    world.agent = Some(Process::start("agent", &mut agent, world.directory.path()));
+    world.wait_ready();
+    assert_eq!(up(&world), [Some(1.0); 4]);
+    let said = until_condition(&world, "node-1", "probe_failed", true);
+    for expected in [
+        "listeners: the time until a container listens is not measured: ",
+        "http2: requests over HTTP/2 and gRPC have no results and no times: ",
+        "the kernel refuses the eBPF program request_egress: Permission denied (os error 13): R9 !read_ok",
+    ] {
+        assert!(said.contains(expected), "{said}");
+    }
+
+    // An agent that waited for the kernel to report this listener would not look for it until it is gone.
+    let script = "sleep 1; httpd -f -p 80 & sleep 8; kill $!; exec sleep 999";
+    let _ = world.try_create("web", &["--publish", "target=80"], script).succeeded();
+    until("it has been ready", || {
+        let nanos: u64 = world.containers("web").first()?["status"]["runtime"]["readyNanos"].as_str()?.parse().ok()?;
+        (nanos > 0).then_some(())
+    });
+    let starts = world.agent_metrics().sum("warren_container_start_duration_seconds_count", &["source=\"kernel\""]);
+    assert_eq!(starts, 1.0);
+}
+
+#[test]
+fn without_the_tracepoint_of_the_oom_killer_no_count_of_kills_is_claimed() {
+    let mut world = World::with_containerd("no-oom");
+    world.start_observer_as(without(&world, "btf_trace_mark_victim", &world.observer_command()));
+    let _ = world.ctr(&["run", "--detach", image_name(), "web", "sleep", "999"]).succeeded();
+    let exits = |reason| world.agent_metrics().matching("warren_container_exits_total", &[reason]).count();
+    until("its workload has series", || (exits("reason=\"killed\"") > 0).then_some(()));
+    assert_eq!(exits("reason=\"oom\""), 0);
+    assert_eq!(up(&world), [Some(1.0); 4]);
+    let metrics = world.agent_metrics();
+    assert_eq!(metrics.get("warren_probe_up{node=\"node-1\",probe=\"oom\"}"), Some(0.0));
+    assert_eq!(metrics.matching("warren_container_oom_kills_total", &[]).count(), 0);
 }

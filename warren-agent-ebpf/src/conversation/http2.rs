@@ -86,11 +86,12 @@ impl Session {
         streams: &mut impl Streams,
     ) -> Observation {
         let cursor = &mut self.cursors[from as usize];
-        let has_missed = cursor.is_behind(sequence) && !cursor.seek(from, payload, sequence);
-        let frame = cursor.advance(payload, sequence);
-        if has_missed {
+        if cursor.is_behind(sequence) && !cursor.seek(from, payload, sequence) {
             self.miss_frames(from, now);
         }
+        // No branch may lie between this call and the use of its frame. The verifier would follow a path on which the frame
+        // is missing but is read all the same, and some kernels fail at such a read of the stack.
+        let frame = self.cursors[from as usize].advance(payload, sequence);
         frame.and_then(|frame| self.handle(from, frame, now, streams)).unwrap_or_default()
     }
 

@@ -77,16 +77,16 @@ fn session(cookie: u64) -> Option<&'static mut Session> {
     HTTP2_SESSIONS.get_ptr_mut(cookie).map(|session| unsafe { &mut *session })
 }
 
-/// Reads the frames of a segment.
+/// Reads the frames of a segment. `from` is a [`Side`].
 ///
 /// This and [`read_frame`] are global functions, which the verifier checks once, and not for each call. Linux 5.10
 /// passes them only numbers and the context, and wants a number back.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub(super) extern "C" fn read_frames(packet: *mut __sk_buff, is_from_server: u64) -> i32 {
+pub(super) extern "C" fn read_frames(packet: *mut __sk_buff, from: u64) -> i32 {
     let now = now();
     for left in (0..MAX_FRAMES).rev() {
-        if read_frame(packet, is_from_server, now, left.into()) == 0 {
+        if read_frame(packet, from, now, left.into()) == 0 {
             break;
         }
     }
@@ -96,8 +96,8 @@ pub(super) extern "C" fn read_frames(packet: *mut __sk_buff, is_from_server: u64
 /// Returns 1 if the segment has another frame. `left` more calls may follow.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn read_frame(packet: *mut __sk_buff, is_from_server: u64, now: u64, left: u64) -> i32 {
-    let from = if is_from_server == 0 { Side::Client } else { Side::Server };
+extern "C" fn read_frame(packet: *mut __sk_buff, from: u64, now: u64, left: u64) -> i32 {
+    let from = if from == Side::Client as u64 { Side::Client } else { Side::Server };
     let Some(segment) = DataSegment::of(packet) else { return 0 };
     let cookie = segment.cookie();
     let Some(session) = NEW_SESSION.get(0).and_then(|new| entry(&HTTP2_SESSIONS, &cookie, new)) else {

@@ -36,14 +36,15 @@ pub(super) fn pins() -> impl Iterator<Item = Pin> {
 
 /// Returns the names of all kernel programs.
 pub fn program_names() -> impl Iterator<Item = &'static str> {
-    PROBES.iter().flat_map(|probe| probe.programs).map(|program| program.name)
+    PROBES.iter().flat_map(Probe::all_programs).map(|program| program.name)
 }
 
 impl Maps {
-    /// Whether all programs of the probe with this name are in place.
+    /// Whether the probe, or the part of a probe, with this name runs.
     #[must_use]
     pub fn is_up(&self, name: &str) -> bool {
-        PROBES.iter().any(|probe| probe.name == name && links::is_up(self.directory(), probe))
+        let mut all = PROBES.iter().flat_map(Probe::itself_and_parts);
+        all.any(|(own, programs)| own == name && links::are_up(self.directory(), programs))
     }
 
     /// Returns the pin of a program; `None` if its probe is disabled or has failed.

@@ -4,7 +4,8 @@
 //! and continues with the counts in the kernel. Programs are replaced only if they or their configuration have changed.
 //! The maps stay, unless their layout has changed: then their counts are copied.
 //!
-//! Each probe declares its programs, maps and series in its own module, and `catalog` lists them.
+//! Each probe declares its programs, maps and series in its own module, and `catalog` lists them. A program that the kernel
+//! refuses takes its *part* of a probe with it, or else the probe; only without a required probe do none run.
 //!
 //! - Durations, exits and queries are recorded per *group*: a service, or a workload of another engine. While a
 //!   container's workload is not known, its durations and exit wait in a map until the agent adds them to its group;
@@ -55,6 +56,7 @@ mod saturation;
 mod service;
 mod source;
 mod starts;
+mod survivors;
 mod sweep;
 mod tcp;
 mod unnamed;
@@ -64,6 +66,7 @@ pub use answers::Answers;
 pub use catalog::program_names;
 pub use events::{DnsEvent, LifecycleEvent, LifecycleEventKind, decode_name, drain_dns, drain_lifecycle};
 pub use groups::{GroupLabels, Groups, RETENTION};
+pub use lifecycle::LISTENERS_PART;
 pub use maps::{DnsStatistics, Maps};
 pub use names::SearchList;
 pub use object::OBJECT;
@@ -174,5 +177,18 @@ impl Error {
     /// Returns a function that adds the name of a map to an error.
     fn map(map: &'static str) -> impl Fn(MapError) -> Self + Copy {
         move |source| Self::Map { map, source }
+    }
+
+    /// Describes it in one line. Of a verifier's log, that has the conclusion, where [`describe`] has the beginning.
+    fn explain(&self) -> String {
+        let Self::Program { program, source } = self else { return describe(self) };
+        let ProgramError::LoadError { io_error, verifier_log } = &**source else { return describe(self) };
+
+        let log = verifier_log.to_string();
+        let before_statistics = log.split("verification time ").next().unwrap_or_default();
+        match before_statistics.trim_end().lines().next_back() {
+            Some(conclusion) => format!("the kernel refuses the eBPF program {program}: {io_error}: {conclusion}"),
+            None => format!("the kernel refuses the eBPF program {program}: {io_error}"),
+        }
     }
 }

@@ -15,21 +15,36 @@ use super::{
     groups::Timed,
     maps::{Control, Written},
     pinned::insert_new,
-    probe::{Hook, Probe, Program, with},
+    probe::{Hook, Part, Probe, Program, with},
     usage::{self, UsageMaps},
 };
+
+/// The name of the part that reports changes of containers' listeners.
+pub const LISTENERS_PART: &str = "listeners";
 
 pub(super) const PROBE: Probe = Probe {
     programs: &[
         Program { name: "on_exec", hook: Hook::Tracepoint("sched_process_exec") },
         Program { name: "on_exit", hook: Hook::Tracepoint("sched_process_exit") },
         Program { name: "on_signal", hook: Hook::Tracepoint("signal_generate") },
-        Program { name: "on_oom", hook: Hook::Tracepoint("mark_victim") },
         Program { name: "on_cgroup_mkdir", hook: Hook::Tracepoint("cgroup_mkdir") },
         Program { name: "on_cgroup_attach", hook: Hook::Tracepoint("cgroup_attach_task") },
         Program { name: "on_cgroup_populated", hook: Hook::Tracepoint("cgroup_notify_populated") },
         Program { name: "on_cgroup_rmdir", hook: Hook::Tracepoint("cgroup_rmdir") },
-        Program { name: "on_socket_state", hook: Hook::Tracepoint("inet_sock_set_state") },
+    ],
+    parts: &[
+        Part {
+            name: usage::OOM_PART,
+            loss: "kills for lack of memory are not told from other kills",
+            programs: &[Program { name: "on_oom", hook: Hook::Tracepoint("mark_victim") }],
+            substitutes: &[],
+        },
+        Part {
+            name: LISTENERS_PART,
+            loss: "the time until a container listens is not measured",
+            programs: &[Program { name: "on_socket_state", hook: Hook::Tracepoint("inet_sock_set_state") }],
+            substitutes: &[],
+        },
     ],
     pins: UsageMaps::pins,
     prepare: name_runtimes,
@@ -96,6 +111,10 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
         if count > 0 || key.group >= group::FIRST_ASSIGNED {
             *counts.entry((u32::from(key.kind), groups.labels(key.group))).or_default() += count;
         }
+    }
+    if !maps.is_up(usage::OOM_PART) {
+        // A zero would claim that there were none.
+        counts.retain(|(which, _), _| *which != outcome::OOM);
     }
     for ((which, labels), count) in counts {
         let Some((_, metric, reason)) = OUTCOMES.iter().find(|(outcome, ..)| *outcome == which) else { continue };

@@ -20,7 +20,7 @@ use aya::{
 
 use super::{
     Error,
-    probe::{Hook, Probe, Program},
+    probe::{Hook, Program},
 };
 
 /// Prefixes of the names of pins, in all versions: of links, which keep programs attached, and of the programs.
@@ -91,10 +91,9 @@ impl Links<'_> {
         }
     }
 
-    /// Detaches everything but this build's programs of these probes.
-    pub(super) fn retain(&self, probes: &[&Probe]) {
-        let programs = probes.iter().flat_map(|probe| probe.programs);
-        let pins = programs.flat_map(|it| self.link_pin(*it).into_iter().chain([program_pin(self.directory, it.name)]));
+    /// Detaches everything but these programs of this build.
+    pub(super) fn retain(&self, programs: impl Iterator<Item = Program>) {
+        let pins = programs.flat_map(|it| self.link_pin(it).into_iter().chain([program_pin(self.directory, it.name)]));
         detach(self.directory, &pins.collect::<Vec<_>>());
     }
 }
@@ -115,10 +114,10 @@ pub(super) fn program_pin(directory: &Path, program: &str) -> PathBuf {
     directory.join(format!("{PROGRAM}{program}"))
 }
 
-/// Whether all programs of a probe are in place.
-pub(super) fn is_up(directory: &Path, probe: &Probe) -> bool {
+/// Whether all of these programs are in place.
+pub(super) fn are_up(directory: &Path, programs: &[Program]) -> bool {
     let links = pin_names(directory, LINK);
-    probe.programs.iter().all(|program| match program.hook {
+    programs.iter().all(|program| match program.hook {
         Hook::Classifier => program_pin(directory, program.name).exists(),
         _ => links.iter().any(|link| link[LINK.len()..].split('-').next() == Some(program.name)),
     })

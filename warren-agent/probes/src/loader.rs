@@ -8,19 +8,19 @@ use std::{
     time::Duration,
 };
 
-use aya::{Btf, Ebpf, EbpfLoader};
+use aya::{Btf, Ebpf, EbpfLoader, VerifierLogLevel};
 use warren_agent_ebpf::abi::{self, COUNTS, Config, Meta, PAUSED, group};
 
 use super::{
     Error, MAX_DNS_PORTS, OBJECT, Options,
     bpffs::{create_dir, lock, mount_bpffs},
     catalog::{self, PROBES},
-    describe,
     links::{self, Links},
     maps::{self, Control, Maps, Written},
     migrate, monotonic_now,
     offsets::{self, Kernel},
-    probe::{Constant, Hook, Probe},
+    probe::{Constant, Hook},
+    survivors::{Survivor, Survivors},
 };
 
 impl Maps {
@@ -47,7 +47,7 @@ impl Maps {
         // Parsing the kernel's BTF takes more memory than the agent needs afterwards.
         warren_agent_host::allocator::release_memory();
         migrate::remove_others(&options.pin_dir, &directory);
-        Self::from_pins(&directory, options, loader.probes.failures, lock)
+        Self::from_pins(&directory, options, loader.probes.into_failures(), lock)
     }
 
     /// Opens the probes that [`Maps::open`] has loaded, which takes fewer privileges.
@@ -122,34 +122,6 @@ fn new_epoch() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-/// The enabled probes that have not failed so far.
-struct Survivors {
-    working: Vec<&'static Probe>,
-    failures: Vec<String>,
-}
-
-impl Survivors {
-    /// Takes a step with each probe.
-    fn each(&mut self, mut step: impl FnMut(&Probe) -> Result<(), Error>) -> Result<(), Error> {
-        self.working.clone().into_iter().try_for_each(|probe| step(probe).or_else(|error| self.fail(probe, error)))
-    }
-
-    /// Continues without a probe, unless it is required.
-    fn fail(&mut self, probe: &Probe, error: Error) -> Result<(), Error> {
-        if probe.is_required {
-            return Err(error);
-        }
-        if let Some(index) = self.working.iter().position(|other| other.name == probe.name) {
-            self.working.remove(index);
-            let error = describe(&error);
-            tracing::warn!(probe = probe.name, error, "an eBPF probe cannot be loaded; continuing without it");
-            // Further lines are the verifier's log.
-            self.failures.push(format!("{}: {}", probe.name, error.lines().next().unwrap_or_default()));
-        }
-        Ok(())
-    }
-}
-
 /// The programs to load, and their settings.
 struct Loader {
     probes: Survivors,
@@ -172,14 +144,14 @@ impl Loader {
         let opened = fs::File::open(&path).and_then(|cgroup| Ok((cgroup.metadata()?.ino(), cgroup)));
         let (cgroup_id, cgroup) = opened.map_err(|source| Error::Cgroup { action: "opening", path, source })?;
 
-        let mut probes = Survivors { working: catalog::enabled(options).collect(), failures: Vec::new() };
+        let mut probes = Survivors::new(catalog::enabled(options));
         let mut constants = vec![Constant::new("OFFSETS", &kernel.offsets)];
         let mut build = fingerprint((OBJECT, options.registered_only));
         // Disabled probes too, so that enabling one leaves the others alone.
         for probe in &PROBES {
             let own =
                 (probe.constants)(&btf, options).or_else(|error| probes.fail(probe, error).map(|()| Vec::new()))?;
-            if probe.programs.iter().any(|program| matches!(program.hook, Hook::Tracepoint(_))) {
+            if probe.all_programs().any(|program| matches!(program.hook, Hook::Tracepoint(_))) {
                 build = fingerprint((build, &own));
             }
             constants.extend(own);
@@ -190,7 +162,8 @@ impl Loader {
     }
 
     fn is_current(&self, directory: &Path) -> bool {
-        self.probes.working.iter().all(|probe| links::is_up(directory, probe))
+        let mut wanted = self.probes.working().flat_map(|survivor| survivor.probe.itself_and_parts());
+        wanted.all(|(_, programs)| links::are_up(directory, programs))
             && maps::read_meta(directory).is_ok_and(|meta| meta.programs == self.programs)
     }
 
@@ -241,6 +214,9 @@ impl Loader {
         let btf = Btf::from_sys_fs().map_err(|error| Error::Btf(error.to_string()))?;
         let mut loader = EbpfLoader::new();
         loader.btf(Some(&btf));
+        // This log still says why a program is refused. One with each instruction takes the kernel up to minutes to write,
+        // which would hold up the agent's start.
+        loader.verifier_log_level(VerifierLogLevel::STATS);
         for constant in &self.constants {
             loader.override_global(constant.name, constant.bytes.as_slice(), true);
         }
@@ -249,8 +225,7 @@ impl Loader {
         }
         let mut ebpf = loader.load(OBJECT).map_err(Box::new)?;
         maps::make_room_for_overflow(directory)?;
-        self.probes
-            .each(|probe| probe.programs.iter().try_for_each(|program| links::load(&mut ebpf, *program, &btf)))?;
+        self.probes.each(|survivor| survivor.load(|program| links::load(&mut ebpf, program, &btf)))?;
         Ok(ebpf)
     }
 
@@ -258,7 +233,7 @@ impl Loader {
     fn prepare(&mut self, directory: &Path) -> Result<(), Error> {
         let names = Written::open(directory)?.group_names;
         let groups: Vec<_> = (0..group::FIRST_ASSIGNED).chain(names.keys().flatten()).collect();
-        self.probes.each(|probe| {
+        self.probes.each(|Survivor { probe, .. }| {
             (probe.prepare)(directory)?;
             groups.iter().try_for_each(|group| (probe.add_group)(directory, *group))
         })
@@ -267,7 +242,7 @@ impl Loader {
     /// Attaches the loaded programs, or none if a required one fails.
     fn attach(&mut self, ebpf: &mut Ebpf, directory: &Path) -> Result<(), Error> {
         let links = Links { directory, build: self.build, cgroup: &self.cgroup, cgroup_id: self.cgroup_id };
-        let attached = self.probes.each(|probe| probe.programs.iter().try_for_each(|it| links.attach(ebpf, *it)));
+        let attached = self.probes.each(|survivor| survivor.attach(|program| links.attach(ebpf, program)));
         attached.inspect_err(|_| links::detach(directory, &[]))
     }
 
@@ -276,7 +251,7 @@ impl Loader {
         let mut control = Control::open(directory)?;
         control.put_on_duty(self.build)?;
         let links = Links { directory, build: self.build, cgroup: &self.cgroup, cgroup_id: self.cgroup_id };
-        links.retain(&self.probes.working);
+        links.retain(self.probes.working().flat_map(Survivor::programs));
         control.set_meta(Meta { programs: self.programs, ..meta })
     }
 }

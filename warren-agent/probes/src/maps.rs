@@ -155,7 +155,7 @@ impl Maps {
         &self.options
     }
 
-    /// Returns a message for each optional probe that [`Maps::open`] could not load.
+    /// Returns a message for each optional probe, and each part of a probe, that [`Maps::open`] could not load.
     #[must_use]
     pub fn failures(&self) -> &[String] {
         &self.failures

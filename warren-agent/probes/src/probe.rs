@@ -11,7 +11,7 @@ use super::{
     pinned::{Pin, bytes},
 };
 
-/// Programs that work only together, with their maps and metrics.
+/// Programs that belong together, with their maps and metrics.
 #[derive(Debug)]
 pub(super) struct Probe {
     /// Value of the label `probe`.
@@ -19,7 +19,10 @@ pub(super) struct Probe {
     /// Whether no probe is attached if this one fails.
     pub(super) is_required: bool,
     pub(super) is_enabled: fn(&Options) -> bool,
+    /// The programs without which it does not run.
     pub(super) programs: &'static [Program],
+    /// The features that it can do without. Their programs are attached first.
+    pub(super) parts: &'static [Part],
     /// Returns its own maps. They keep their counts while it is disabled.
     pub(super) pins: fn() -> Vec<Pin>,
     /// Returns the field offsets and settings that only its programs need.
@@ -42,6 +45,7 @@ impl Probe {
             is_required: false,
             is_enabled: |_| true,
             programs: &[],
+            parts: &[],
             pins: Vec::new,
             constants: |_, _| Ok(Vec::new()),
             prepare: |_| Ok(()),
@@ -55,6 +59,28 @@ impl Probe {
     pub(super) const fn required(name: &'static str) -> Self {
         Self { is_required: true, ..Self::optional(name) }
     }
+
+    /// Returns its own name and those of its parts, each with the programs that it needs.
+    pub(super) fn itself_and_parts(&self) -> impl Iterator<Item = (&'static str, &'static [Program])> {
+        [(self.name, self.programs)].into_iter().chain(self.parts.iter().map(|part| (part.name, part.programs)))
+    }
+
+    /// Returns all programs that it may attach.
+    pub(super) fn all_programs(&self) -> impl Iterator<Item = &'static Program> {
+        self.parts.iter().flat_map(|part| part.programs.iter().chain(part.substitutes)).chain(self.programs)
+    }
+}
+
+/// A feature of a probe. If the kernel refuses one of its programs, the rest of the probe runs without it.
+#[derive(Debug)]
+pub(super) struct Part {
+    /// Value of the label `probe` in `warren_probe_up`.
+    pub(super) name: &'static str,
+    /// What users lose without it.
+    pub(super) loss: &'static str,
+    pub(super) programs: &'static [Program],
+    /// What is attached instead of its programs, if these also do some of the probe's other work.
+    pub(super) substitutes: &'static [Program],
 }
 
 /// A kernel program.

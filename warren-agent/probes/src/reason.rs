@@ -11,7 +11,7 @@ use rustix::{
     thread::{CapabilitySet, capabilities},
 };
 
-use super::{Error, describe, dns};
+use super::{Error, dns};
 
 /// The first kernel with all that the probes need, among others ring buffers and `CAP_BPF`.
 const MIN_KERNEL: (u32, u32) = (5, 8);
@@ -217,7 +217,7 @@ impl Absence {
     }
 
     fn new(reason: Reason, error: &Error) -> Self {
-        let cause = describe(error);
+        let cause = error.explain();
         // aya adds the verifier's log, which is empty if the verifier did not run.
         let cause = cause.trim_end().trim_end_matches(". Verifier output:");
         let mut message = format!("{}: {cause}", reason.name());

@@ -28,7 +28,7 @@ pub(crate) use self::{served::readable_attempts, tally::RequestTally};
 use super::{
     Error, GroupLabels, Groups, Maps,
     pinned::{Hash, open, pinned_maps},
-    probe::{Hook, Probe, Program, with},
+    probe::{Hook, Part, Probe, Program, with},
 };
 
 /// The programs that count a request as unanswered.
@@ -36,12 +36,22 @@ const EXPIRE: &str = "request_expire";
 const EXPIRE_STREAM: &str = "request_expire_stream";
 
 pub(super) const PROBE: Probe = Probe {
+    parts: &[Part {
+        name: "http2",
+        loss: "requests over HTTP/2 and gRPC have no results and no times",
+        programs: &[
+            Program { name: "request_egress", hook: Hook::Skb(Egress) },
+            Program { name: "request_ingress", hook: Hook::Skb(Ingress) },
+            Program { name: EXPIRE_STREAM, hook: Hook::Classifier },
+        ],
+        substitutes: &[
+            Program { name: "turns_egress", hook: Hook::Skb(Egress) },
+            Program { name: "turns_ingress", hook: Hook::Skb(Ingress) },
+        ],
+    }],
+    // These are attached last, so that no socket is listed while only one of its directions is seen.
     programs: &[
-        Program { name: "request_egress", hook: Hook::Skb(Egress) },
-        Program { name: "request_ingress", hook: Hook::Skb(Ingress) },
-        // After those, so that no socket is listed while only one of its directions is seen.
         Program { name: "request_sockets", hook: Hook::SockOps },
-        Program { name: EXPIRE_STREAM, hook: Hook::Classifier },
         Program { name: EXPIRE, hook: Hook::Classifier },
     ],
     // The probe of connections names the peers.

@@ -31,7 +31,7 @@ impl ProbeSource {
     /// Adds what a probe has counted and lost, and how often and how long its programs have run.
     fn read(&self, probe: &Probe, series: &mut Vec<Series>) -> Result<(), Error> {
         let mut recursions = 0;
-        for program in probe.programs {
+        for program in probe.all_programs() {
             let Some(Ok(info)) = self.maps.program(program.name).map(ProgramInfo::from_pin) else { continue };
             let labels = [("program", program.name)];
             let runs = Measurement::Counter(info.run_count() as f64);
@@ -53,10 +53,11 @@ impl Source for ProbeSource {
     fn collect(&self) -> Vec<Series> {
         let mut series = vec![Series::new("warren_probes_absent", &[("reason", "none")], Measurement::Gauge(0.0))];
         for probe in catalog::enabled(self.maps.options()) {
-            let is_up = self.maps.is_up(probe.name);
-            let up = Measurement::Gauge(f64::from(u8::from(is_up)));
-            series.push(Series::new("warren_probe_up", &[("probe", probe.name)], up));
-            if (is_up || probe.is_required)
+            for (name, _) in probe.itself_and_parts() {
+                let up = Measurement::Gauge(f64::from(u8::from(self.maps.is_up(name))));
+                series.push(Series::new("warren_probe_up", &[("probe", name)], up));
+            }
+            if (probe.is_required || self.maps.is_up(probe.name))
                 && let Err(error) = self.read(probe, &mut series)
             {
                 tracing::error!(probe = probe.name, error = describe(&error), "a probe's counts cannot be read");

@@ -30,6 +30,9 @@ use super::{
 /// The controllers whose files are read.
 const CONTROLLERS: &str = "cpu,cpuacct,memory";
 
+/// The name of the part of the probe `lifecycle` that sees the OOM killer.
+pub(super) const OOM_PART: &str = "oom";
+
 pinned_maps! {
     pub(super) struct UsageMaps {
         oom_kills: Hash<u32, u64> = "OOM_KILLS".copied().merged(|group| [group]).by_group(|group| *group),
@@ -68,8 +71,11 @@ pub(super) fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> 
 
     let kills = pinned.oom_kills.iter().flatten().chain([(group::HOST, 0)]);
     let kills = kills.filter(|(group, _)| is_observing || *group != group::HOST).map(|(group, kills)| (group, [kills]));
-    for (group, [kills]) in sums(groups, kills) {
-        push("warren_container_oom_kills_total", group, None, count(kills));
+    // Otherwise a zero would claim that there were none.
+    if maps.is_up(OOM_PART) {
+        for (group, [kills]) in sums(groups, kills) {
+            push("warren_container_oom_kills_total", group, None, count(kills));
+        }
     }
     for (group, usage) in sums(groups, pinned.totals.iter().flatten()) {
         let [used, throttled, periods, throttled_periods, pressure @ ..] = usage;

@@ -261,7 +261,7 @@ metrics! {
     warren_otlp_log_lines_total Counter Node "{line}" ["result"] &[]; "Lines of containers under --otlp-container-logs, by result: exported, refused by the collector, or rotated away before their export"
     warren_log_lines_lost_total Counter Node "{line}" [] &[]; "Lines of containers that could not be written to their logs, for example because the disk was full"
     // Probes
-    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while all eBPF programs of a probe are attached; the probes are lifecycle, dns, tcp, requests, runqueue and answers, unless they are turned off"
+    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while the eBPF programs of a probe, or of a part of one, are attached: lifecycle with oom and listeners, dns, tcp, requests with http2, runqueue and answers, unless they are turned off"
     warren_probes_absent Gauge Agent "" ["node" "reason"] &[]; "1 while the eBPF programs are not loaded, with the reason; while they are loaded, the value is 0 and the label reason is `none`"
     warren_probe_events_lost_total Counter Agent "{event}" ["node" "probe" "reason"] &[]; "Events that an eBPF probe missed, by reason, for example because a buffer was full"
     warren_workload_overflows_total Counter Agent "{container}" ["node"] &[]; "Containers that are measured as `other`, because the node has more services or workloads than --max-workloads"

@@ -51,7 +51,7 @@ pub(crate) fn remove_closed(maps: &Maps) -> Result<(), Error> {
 /// Counts the requests that are overdue at `now`, and returns the number of all sockets and streams.
 fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
     let Some(program) = Invoker::open(maps, EXPIRE)? else { return Ok(0) };
-    let Some(stream_program) = Invoker::open(maps, EXPIRE_STREAM)? else { return Ok(0) };
+    let stream_program = Invoker::open(maps, EXPIRE_STREAM)?;
     let mut requests = RequestMaps::open(maps.directory())?;
     // Sessions first: one that is closed by now gets no more streams.
     let sessions = requests.list_sessions();
@@ -71,6 +71,11 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
 
     let mut overdue = still_awaited(sockets.values(), now);
     for (key, stream) in &streams {
+        let Some(stream_program) = &stream_program else {
+            // Earlier programs have left it, and the current ones do not follow streams. It may be gone already.
+            let _ = requests.streams.remove(key);
+            continue;
+        };
         let socket = sockets.get(&key.cookie);
         let is_due = match (sessions.get(&key.cookie), socket) {
             (Some(session), Some(socket)) => {
