@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use warren_ebpf_build::Compiler;
+use warren_ebpf_build::{RELEASE, Toolchain};
 
 fn main() {
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
@@ -36,9 +36,10 @@ fn probes(workspace: &Path, out_dir: &Path) -> Result<Vec<u8>, String> {
 
 fn build_probes(workspace: &Path, directory: &Path) -> Result<Vec<u8>, String> {
     const REMEDY: &str = "run `cargo xtask setup` in a clone of Warren, then build again";
-    let compiler = Compiler::find().ok_or(format!("no nightly Rust with rust-src is installed; {REMEDY}"))?;
-    let linker = warren_ebpf_build::linker().ok_or(format!("bpf-linker is not installed; {REMEDY}"))?;
-    if !compiler.build(&linker, workspace, directory).status().is_ok_and(|status| status.success()) {
+    let toolchain = Toolchain::find().ok_or(format!("Rust {RELEASE} with rust-src is not installed; {REMEDY}"))?;
+    let linker = Toolchain::linker_path().filter(|linker| linker.exists());
+    let linker = linker.ok_or(format!("the bpf-linker for Rust {RELEASE} is not installed; {REMEDY}"))?;
+    if !toolchain.build(&linker, workspace, directory).status().is_ok_and(|status| status.success()) {
         return Err("the eBPF programs cannot be compiled; `cargo xtask build-ebpf` in a clone shows why".to_owned());
     }
     warren_ebpf_build::read_object(directory).map_err(|error| error.to_string())

@@ -22,12 +22,6 @@ pub(crate) fn select(mut cargo: Command, profile: &str, programs: impl IntoItera
     cargo
 }
 
-/// Builds the eBPF programs, and first their toolchain if it is missing.
-pub(crate) fn probes() -> Result<()> {
-    build_ebpf::setup()?;
-    build_ebpf::run()
-}
-
 /// Builds the programs of `cargo xtask up`. Unless they are optimised, they are those of the tests.
 pub(crate) fn demo(is_optimised: bool) -> Result<()> {
     let build = |program| match is_optimised {
@@ -58,5 +52,5 @@ fn embedded(mut ingress: Command, pages: impl FnOnce() -> Result<()> + Send) -> 
         setup::tools(Purpose::Build)?;
         both(|| step("building the ingress", &mut ingress), pages)
     };
-    both(with_protoc, probes).map(drop)
+    both(with_protoc, build_ebpf::run).map(drop)
 }

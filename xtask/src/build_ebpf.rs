@@ -1,72 +1,102 @@
-//! Installs a toolchain for the eBPF programs, and builds them where the agent's build expects them.
+//! Installs the toolchain for the eBPF programs, and builds them where the agent's build expects them.
 
 use std::{
+    ffi::OsString,
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
-use anyhow::{Context as _, Result, bail};
-use warren_ebpf_build::{BINARY, Compiler, linker};
+use anyhow::{Context as _, Result, ensure};
+use warren_ebpf_build::{BINARY, LINKER_VERSION, RELEASE, Toolchain};
 
-use crate::run::{cargo, install, output, step, tool_directory, workspace};
+use crate::{
+    architecture::Architecture,
+    conda::{self, CondaPackage},
+    run::{capture, step, tool_directory, workspace},
+};
 
-const LINKER_VERSION: &str = "0.13.0";
+const NO_HOME: &str = "cargo has no home directory: set CARGO_HOME";
 
-/// Installs the toolchain if it is missing.
+/// conda-forge's copy of the Rust project's own build of [`RELEASE`].
+const RUST: [CondaPackage; 3] = [
+    CondaPackage {
+        build: "linux-64/rust-1.95.0-h53717f1_1",
+        sha256: "0f7965acec00e5b35d7b4748ea0da57249ab3db2177d13eb87909c0a142148b5",
+    },
+    CondaPackage {
+        build: "noarch/rust-std-x86_64-unknown-linux-gnu-1.95.0-h2c6d0dc_1",
+        sha256: "5d2e2b38a6d2a7653afc93706da04a5a14a6de9834cd34c0a2f4d7af619a3bc6",
+    },
+    CondaPackage {
+        build: "noarch/rust-src-1.95.0-unix_1",
+        sha256: "a7b1e29ef7ed01394b4df8a74dc26a75b51107cad1a9a3140b784ae12e78c97e",
+    },
+];
+
+/// Installs what is missing of the toolchain.
 pub(crate) fn setup() -> Result<()> {
-    if Compiler::find().is_none() {
-        println!("no compiler here can build the kernel programs: asking rustup for the sources of a nightly one");
-        let added = output("rustup", &["component", "add", "rust-src", "--toolchain", "nightly"]);
-        if added.is_none() || Compiler::find().is_none() {
-            println!("rustup has none: taking Debian's compiler");
-            install(&["rustc-web", "rust-web-src", "cargo-web"])?;
-        }
-    }
-    let compiler = Compiler::find().context("no compiler can build the kernel programs")?;
-    if linker().is_none() {
-        install_linker(compiler.llvm().context("the compiler does not name its version of LLVM")?)?;
-    }
-    Ok(())
+    linker(&toolchain()?).map(drop)
 }
 
-/// Installs bpf-linker among cargo's programs, where `cargo install` of Warren finds it too.
-fn install_linker(llvm: u32) -> Result<()> {
-    if !(21..=23).contains(&llvm) {
-        bail!("bpf-linker {LINKER_VERSION} does not know LLVM {llvm}, which the compiler uses");
+/// Returns the compiler, which is installed if it is missing: by rustup, or else from conda-forge.
+pub(crate) fn toolchain() -> Result<Toolchain> {
+    // A release that rustup has already only gets the sources. Installing it again may replace its programs, which may be
+    // building the rest of Warren right now.
+    let with_added_sources = || {
+        let mut rustup = Command::new("rustup");
+        rustup.args(["component", "add", "rust-src", "--toolchain", RELEASE]).env("RUSTUP_AUTO_INSTALL", "0");
+        capture(&mut rustup).ok().and_then(|_| Toolchain::find())
+    };
+    if let Some(toolchain) = Toolchain::find().or_else(with_added_sources) {
+        return Ok(toolchain);
     }
-    let prefix = PathBuf::from(format!("/usr/lib/llvm-{llvm}"));
-    if !prefix.join("lib/libLLVM.so").exists() {
-        let packages = [format!("llvm-{llvm}-dev"), format!("libpolly-{llvm}-dev")];
-        install(&[&packages[0], &packages[1], "libzstd-dev", "zlib1g-dev"])?;
+    let mut rustup = Command::new("rustup");
+    rustup.args(["toolchain", "install", RELEASE, "--profile=minimal", "--component=rust-src", "--no-self-update"]);
+    if let Err(error) = step(&format!("installing Rust {RELEASE}, which compiles the eBPF programs"), &mut rustup) {
+        ensure!(Architecture::HOST == Architecture::Amd64, "{error:#}; see https://rustup.rs");
+        println!("{error:#}; taking Rust {RELEASE} from conda-forge");
+        conda::install(&RUST, &[], &Toolchain::private_directory().context(NO_HOME)?)?;
     }
-    step(
-        "building bpf-linker",
-        cargo()
-            .args(["install", "bpf-linker", "--version", LINKER_VERSION, "--locked", "--quiet"])
-            .args(["--no-default-features", "--features", &format!("llvm-{llvm}")])
-            // An unoptimised build is enough: bpf-linker spends its time in LLVM, which is a shared library.
-            .args(["--debug", "--root"])
-            .arg(warren_ebpf_build::cargo_home().context("cargo has no home directory: set CARGO_HOME")?)
-            .env("CARGO_PROFILE_DEV_DEBUG", "false")
-            .env("CARGO_TARGET_DIR", tool_directory("build"))
-            .env("LLVM_PREFIX", &prefix)
-            .env(format!("LLVM_SYS_{llvm}0_PREFIX"), &prefix),
-    )
+    Toolchain::find().with_context(|| format!("Rust {RELEASE} was installed without its sources"))
+}
+
+/// Returns the toolchain's bpf-linker, which is built if it is missing.
+fn linker(toolchain: &Toolchain) -> Result<PathBuf> {
+    let linker = Toolchain::linker_path().context(NO_HOME)?;
+    if linker.exists() {
+        return Ok(linker);
+    }
+    let llvm = toolchain.llvm().context("the compiler does not name its version of LLVM")?;
+    // bpf-linker would look for an installation of LLVM. The compiler has only the shared library, which is enough.
+    let mut flags = OsString::from(format!("-Clink-arg=-lLLVM-{llvm}-rust-{RELEASE}-stable\x1f-Lnative="));
+    flags.push(toolchain.libraries());
+
+    let mut cargo = toolchain.tool("cargo");
+    cargo
+        .args(["install", "bpf-linker", "--version", LINKER_VERSION, "--locked", "--quiet"])
+        .args(["--no-default-features", "--features", &format!("llvm-{llvm},no-llvm-linking")])
+        // An unoptimised build is enough: bpf-linker spends its time in LLVM.
+        .args(["--debug", "--root"])
+        .arg(linker.ancestors().nth(2).context("it is in a directory `bin`")?)
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .env("CARGO_TARGET_DIR", tool_directory("build"))
+        .env("CARGO_ENCODED_RUSTFLAGS", flags);
+    step("building bpf-linker", &mut cargo)?;
+    Ok(linker)
 }
 
 pub(crate) fn run() -> Result<()> {
     build(&workspace())
 }
 
-/// Builds the programs of this workspace or of a checkout of another commit.
+/// Builds the programs of this workspace or of a checkout of another commit, and first their toolchain if it is missing.
 pub(crate) fn build(workspace: &Path) -> Result<()> {
-    let compiler =
-        Compiler::find().context("no compiler here can build the kernel programs: run `cargo xtask setup`")?;
-    let linker = linker().context("bpf-linker is missing: run `cargo xtask setup`")?;
+    let toolchain = toolchain()?;
     let directory = workspace.join("target/ebpf");
     step(
-        &format!("building the kernel programs with {}", compiler.name()),
-        &mut compiler.build(&linker, workspace, &directory),
+        &format!("building the kernel programs with Rust {RELEASE}"),
+        &mut toolchain.build(&linker(&toolchain)?, workspace, &directory),
     )?;
     let bytes = warren_ebpf_build::read_object(&directory)?;
     let object = directory.join(format!("{BINARY}.o"));
@@ -76,4 +106,16 @@ pub(crate) fn build(workspace: &Path) -> Result<()> {
     }
     println!("    {} bytes in {}", bytes.len(), object.display());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conda_forge_gives_the_release_that_rust_version_names() {
+        for package in RUST {
+            assert!(package.build.contains(&format!("-{RELEASE}-")), "{}", package.build);
+        }
+    }
 }

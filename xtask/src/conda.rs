@@ -15,44 +15,56 @@ use crate::{
 
 /// A build of a package for x86-64.
 pub(crate) struct CondaPackage {
-    /// The name of its archive, without `.conda`.
+    /// The path of its archive in the channel, without `.conda`.
     pub(crate) build: &'static str,
     pub(crate) sha256: &'static str,
 }
 
 /// What `warren compose config` is compared with. Debian 12 has version 1.
 pub(crate) const COMPOSE: CondaPackage = CondaPackage {
-    build: "docker-compose-5.5.1-hfc2019e_0",
+    build: "linux-64/docker-compose-5.5.1-hfc2019e_0",
     sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
 };
 
 /// The S3 and SFTP server for backups. Debian 12's cannot serve S3.
 pub(crate) const RCLONE: CondaPackage = CondaPackage {
-    build: "rclone-1.73.3-h519d9b9_0",
+    build: "linux-64/rclone-1.73.3-h519d9b9_0",
     sha256: "62d4238a154f04d6c925a80912dc4c7622e7366c8395f6ed819466c99c778dd1",
 };
 
 /// Its output and exit codes differ from those of Debian 12's.
 pub(crate) const RESTIC: CondaPackage = CondaPackage {
-    build: "restic-0.18.1-ha8f183a_0",
+    build: "linux-64/restic-0.18.1-ha8f183a_0",
     sha256: "1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c",
 };
 
 pub(crate) const ACTIONLINT: CondaPackage = CondaPackage {
-    build: "actionlint-1.7.12-h8bc977c_0",
+    build: "linux-64/actionlint-1.7.12-h8bc977c_0",
     sha256: "1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209",
 };
 
 pub(crate) const CARGO_DENY: CondaPackage = CondaPackage {
-    build: "cargo-deny-0.19.0-hb17b654_0",
+    build: "linux-64/cargo-deny-0.19.0-hb17b654_0",
     sha256: "2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8",
 };
+
+/// Replaces a directory with the files of some packages, except the `omitted` ones. An interruption leaves no
+/// incomplete directory.
+pub(crate) fn install(packages: &[CondaPackage], omitted: &[&str], directory: &Path) -> Result<()> {
+    let partial = directory.with_added_extension("partial");
+    packages.iter().try_for_each(|package| package.unpack(&partial))?;
+    omitted.iter().try_for_each(|file| fs::remove_file(partial.join(file)))?;
+    if directory.exists() {
+        fs::remove_dir_all(directory)?;
+    }
+    Ok(fs::rename(partial, directory)?)
+}
 
 impl CondaPackage {
     /// Returns the program that is named like it, which is fetched if it is missing. Tests expect it among the tools, as
     /// `NAME-VERSION/NAME`. On other architectures it is the machine's own.
     pub(crate) fn program(&self) -> Result<PathBuf> {
-        let (directory, _) = self.build.rsplit_once('-').context("a package has a build")?;
+        let (directory, _) = self.stem().rsplit_once('-').context("a package has a build")?;
         let (name, _) = directory.rsplit_once('-').context("a package has a version")?;
         if Architecture::HOST != Architecture::Amd64 {
             return Ok(name.into());
@@ -67,9 +79,14 @@ impl CondaPackage {
         Ok(program)
     }
 
+    /// Returns `NAME-VERSION-BUILD`.
+    fn stem(&self) -> &'static str {
+        self.build.split_once('/').map_or(self.build, |(_platform, stem)| stem)
+    }
+
     /// Adds its files to a directory. `CONDA_CHANNEL_ALIAS` names a mirror, as for conda.
-    pub(crate) fn unpack(&self, directory: &Path) -> Result<()> {
-        let Self { build, sha256 } = self;
+    fn unpack(&self, directory: &Path) -> Result<()> {
+        let (build, sha256) = (self.stem(), self.sha256);
         install_missing(&[("curl", "curl"), ("python3", "python3"), ("zstd", "zstd")])?;
         let download = directory.join("download");
         fs::create_dir_all(&download)?;
@@ -81,7 +98,7 @@ impl CondaPackage {
 
         let server = env::var("CONDA_CHANNEL_ALIAS").unwrap_or_else(|_| "https://conda.anaconda.org".to_owned());
         let archive = format!("{build}.conda");
-        let url = format!("{}/conda-forge/linux-64/{archive}", server.trim_end_matches('/'));
+        let url = format!("{}/conda-forge/{}.conda", server.trim_end_matches('/'), self.build);
         let mut curl = command("curl", &["--fail", "--silent", "--show-error", "--location", "--retry", "3"]);
         step(&format!("fetching {build}"), curl.arg("--output").arg(&archive).arg(url))?;
         let sum = capture(&mut command("sha256sum", &[&archive]))?;

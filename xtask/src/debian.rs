@@ -9,19 +9,23 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::run::{capture, step, tool_directory};
+use crate::run::{capture, install_missing, step, tool_directory};
 
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+const CURRENT_RELEASES: &str = "http://deb.debian.org/debian";
+/// Where a release moves some time after the end of its support, as the one with Linux 5.10 will.
+const RETIRED_RELEASES: &str = "http://archive.debian.org/debian";
 
 /// The list of packages of one Debian release.
 pub(crate) struct Archive {
     /// Where apt keeps its sources and lists.
     directory: PathBuf,
+    suite: String,
     architecture: String,
 }
 
 impl Archive {
-    /// Fetches the list of binary packages of a release like `trixie`, for an architecture like `arm64`.
+    /// Fetches the list of binary packages of a release like `trixie` or `trixie-backports`, for an architecture like `arm64`.
     pub(crate) fn binaries(suite: &str, architecture: &str) -> Result<Self> {
         Self::fetch("deb", suite, architecture)
     }
@@ -32,15 +36,24 @@ impl Archive {
     }
 
     fn fetch(kind: &str, suite: &str, architecture: &str) -> Result<Self> {
+        // Ubuntu has it as a package.
+        install_missing(&[("apt-get", "apt"), (KEYRING, "debian-archive-keyring")])?;
         let directory = tool_directory("apt").join(format!("{suite}-{architecture}"));
         fs::create_dir_all(directory.join("lists/partial"))?;
-        let source = format!("{kind} [signed-by={KEYRING}] http://deb.debian.org/debian {suite} main\n");
-        fs::write(directory.join("sources.list"), source)?;
         // No package counts as installed.
         fs::write(directory.join("status"), "")?;
-        let archive = Self { directory, architecture: architecture.to_owned() };
-        step(&format!("fetching the package list of Debian {suite}"), archive.apt().arg("update"))?;
+        let archive = Self { directory, suite: suite.to_owned(), architecture: architecture.to_owned() };
+        archive.update(kind, CURRENT_RELEASES).or_else(|_| archive.update(kind, RETIRED_RELEASES))?;
         Ok(archive)
+    }
+
+    fn update(&self, kind: &str, server: &str) -> Result<()> {
+        let suite = self.suite.as_str();
+        // Backports depend on packages of their release.
+        let suites = suite.strip_suffix("-backports").into_iter().chain([suite]);
+        let source = |suite| format!("{kind} [signed-by={KEYRING}] {server} {suite} main\n");
+        fs::write(self.directory.join("sources.list"), suites.map(source).collect::<String>())?;
+        step(&format!("fetching the package list of Debian {suite}"), self.apt().arg("update"))
     }
 
     fn apt(&self) -> Command {
@@ -67,7 +80,8 @@ impl Archive {
 
     /// Returns these packages and all that they depend on.
     pub(crate) fn with_dependencies(&self, packages: &[&str]) -> Result<Vec<String>> {
-        let plan = capture(self.apt().args(["install", "--simulate", "--no-install-recommends"]).args(packages))?;
+        let install = ["install", "--simulate", "--no-install-recommends", "--target-release", &self.suite];
+        let plan = capture(self.apt().args(install).args(packages))?;
         Ok(plan.lines().filter_map(|line| Some(line.strip_prefix("Inst ")?.split(' ').next()?.to_owned())).collect())
     }
 

@@ -9,7 +9,6 @@ use std::{
     cmp::Reverse,
     collections::BTreeSet,
     fs::{self, File},
-    io::Read as _,
     panic::resume_unwind,
     path::Path,
     process::{Command, Stdio},
@@ -20,6 +19,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
+use self::initramfs::Contents;
 use crate::{
     architecture::Architecture,
     build_ebpf,
@@ -29,11 +29,14 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Kernel versions: 5.10, 6.1, 6.12 [default: all; 6.1 for another architecture].
+    /// Kernel versions: 5.10, 6.1, 6.12, or `backports` for that of Debian 13's backports [default: all; 6.1 for another architecture].
     versions: Vec<String>,
     /// Run only the tests that depend most on the kernel, as `cargo xtask test --all` does.
     #[arg(long)]
     short: bool,
+    /// Only load the eBPF programs, as `cargo xtask test` does on two of the kernels.
+    #[arg(long, conflicts_with = "short")]
+    load: bool,
     /// Architecture of the virtual machines, `amd64` or `arm64`. For another one than this machine's, Warren is
     /// cross-compiled, and only one boot runs, with the tests of --short.
     #[arg(long, value_enum, default_value_t = Architecture::HOST, hide_possible_values = true)]
@@ -44,6 +47,8 @@ pub(crate) struct Arguments {
 pub(crate) struct Kernel {
     version: &'static str,
     suite: &'static str,
+    /// Number of processors of its machine. With two, Linux 6.12 often crashes in QEMU 7.2, also without Warren.
+    processors: u8,
     /// Boots for [`Arguments::short`], in order.
     short: &'static [Boot],
     /// All boots, in order.
@@ -67,11 +72,23 @@ enum Disk {
     Kept,
 }
 
+/// Which boots a run has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// See [`Arguments::load`].
+    Load,
+    /// See [`Arguments::short`].
+    Short,
+    Full,
+}
+
+const LOAD: Boot = Boot { parameter: "warren.tests=load", suites: &[LOADING], disk: Disk::None };
 const DEFAULT_BOOT: Boot = Boot { parameter: "", suites: &SUITES, disk: Disk::None };
 /// Loads all eBPF programs, and checks what they read from kernel structures, which differ between versions.
 const SHORT: Boot = Boot {
     parameter: "warren.tests=short",
     suites: &[
+        LOADING,
         PACKETS,
         RESOLVER,
         APPARMOR,
@@ -123,23 +140,28 @@ const POWER_RESTORED: Boot = Boot {
     disk: Disk::Kept,
 };
 /// All boots. The default one is last, because its empty parameter matches every kernel command line.
-const BOOTS: [&Boot; 6] = [&SHORT, &WITHOUT_IPV6, &WITHOUT_MEMORY, &POWER_FAILURE, &POWER_RESTORED, &DEFAULT_BOOT];
+const BOOTS: [&Boot; 7] =
+    [&LOAD, &SHORT, &WITHOUT_IPV6, &WITHOUT_MEMORY, &POWER_FAILURE, &POWER_RESTORED, &DEFAULT_BOOT];
 
-const KERNELS: [Kernel; 3] = [
+pub(crate) static KERNELS: [Kernel; 4] = [
     // The only one of these kernels whose `mark_victim` tracepoint passes a pid instead of a task.
-    Kernel { version: "5.10", suite: "bullseye", short: &[SHORT], boots: &[DEFAULT_BOOT] },
+    Kernel { version: "5.10", suite: "bullseye", processors: 2, short: &[SHORT], boots: &[DEFAULT_BOOT] },
     Kernel {
         version: "6.1",
         suite: "bookworm",
+        processors: 2,
         short: &[SHORT, WITHOUT_IPV6, WITHOUT_MEMORY, POWER_FAILURE, POWER_RESTORED],
         boots: &[DEFAULT_BOOT, WITHOUT_IPV6, WITHOUT_MEMORY, POWER_FAILURE, POWER_RESTORED],
     },
-    Kernel { version: "6.12", suite: "trixie", short: &[SHORT], boots: &[DEFAULT_BOOT] },
+    Kernel { version: "6.12", suite: "trixie", processors: 1, short: &[SHORT], boots: &[DEFAULT_BOOT] },
+    Kernel { version: "backports", suite: "trixie-backports", processors: 1, short: &[SHORT], boots: &[DEFAULT_BOOT] },
 ];
 
 /// Timeout of a boot and its tests. Emulation is slow: they take eight minutes, and several times as long on a slow or
 /// busy machine.
 const TIMEOUT: Duration = Duration::from_secs(2400);
+/// Time after which a kernel that has not started the tests counts as crashed. That usually takes under half a minute.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A test suite to run in the virtual machine, with a selection of its tests: some need programs that the initramfs
 /// lacks, or a real processor.
@@ -155,13 +177,17 @@ enum Tests {
     Only(&'static [&'static str]),
 }
 
+const LOADING: Suite = Suite { name: "probes::loading", tests: Tests::Only(&["every_program_loads"]) };
 const PACKETS: Suite = Suite { name: "probes::packets", tests: Tests::Except(&["embedded_ebpf_object"]) };
 const RESOLVER: Suite = Suite { name: "probes::dns", tests: Tests::Only(&["to_a_real_resolver"]) };
 const APPARMOR: Suite = Suite { name: "images::registries", tests: Tests::Only(&["apparmor_confines"]) };
 const FAILING_NAMES: Suite = Suite { name: "probes::failing_names", tests: Tests::Only(&["unanswered_names"]) };
 const CONNECTIONS: Suite =
     Suite { name: "probes::connections", tests: Tests::Only(&["bytes_are_exact", "peers_from_dns"]) };
-const REQUESTS: Suite = Suite { name: "probes::requests", tests: Tests::Only(&["however_they_end", "calls_of_tonic"]) };
+const REQUESTS: Suite = Suite {
+    name: "probes::requests",
+    tests: Tests::Only(&["however_they_end", "calls_of_tonic", "without_the_reader_of_http2"]),
+};
 const CONTENTION: Suite =
     Suite { name: "probes::contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "networking::answers", tests: Tests::Only(&["names_resolve_while"]) };
@@ -171,7 +197,8 @@ const GUARDS: Suite = Suite {
     name: "networking::connectivity",
     tests: Tests::Only(&["container_addresses_are", "other_hosts_reach_only"]),
 };
-const SUITES: [Suite; 16] = [
+const SUITES: [Suite; 17] = [
+    LOADING,
     WAKING,
     GUARDS,
     REQUESTS,
@@ -207,7 +234,12 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         if is_foreign && arguments.versions.is_empty() { select(&["6.1"]) } else { select(&arguments.versions) }?;
     setup::with_toolchains(Purpose::Build)?;
     build_ebpf::run()?;
-    test(kernels, arguments.arch, arguments.short)
+    let depth = match arguments {
+        Arguments { load: true, .. } => Depth::Load,
+        Arguments { short: true, .. } => Depth::Short,
+        _ => Depth::Full,
+    };
+    test(kernels, arguments.arch, depth)
 }
 
 /// Whether some boot runs this ignored test.
@@ -218,7 +250,7 @@ pub(crate) fn runs_ignored(test: &str) -> bool {
 
 /// Returns the kernels with these versions; all if there are none.
 pub(crate) fn select(versions: &[impl AsRef<str>]) -> Result<Vec<&'static Kernel>> {
-    let known = || KERNELS.map(|kernel| kernel.version).join(", ");
+    let known = || KERNELS.each_ref().map(|kernel| kernel.version).join(", ");
     let with = |version: &str| {
         let kernel = KERNELS.iter().find(|kernel| kernel.version == version);
         kernel.with_context(|| format!("unknown kernel version {version}: choose from {}", known()))
@@ -229,35 +261,36 @@ pub(crate) fn select(versions: &[impl AsRef<str>]) -> Result<Vec<&'static Kernel
     }
 }
 
-/// Builds the tests, downloads kernels, and boots them. For `short`, see [`Arguments::short`].
-pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, short: bool) -> Result<()> {
+/// Builds the tests, downloads kernels, and boots them.
+pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, depth: Depth) -> Result<()> {
     let directory = target().join("kernels").join(architecture.debian());
     fs::create_dir_all(&directory)?;
-    install_missing(&[
-        machine::emulator(architecture),
-        ("cpio", "cpio"),
-        ("strip", "binutils"),
-        ("depmod", "kmod"),
-        ("xz", "xz-utils"),
-        ("mke2fs", "e2fsprogs"),
-    ])?;
-    let programs = initramfs::programs_archive(architecture, &directory)?;
+    install_missing(&[machine::emulator(architecture), ("cpio", "cpio"), ("strip", "binutils")])?;
+    let contents = if depth == Depth::Load { Contents::Minimal } else { Contents::Node };
+    if contents == Contents::Node {
+        install_missing(&[("depmod", "kmod"), ("xz", "xz-utils"), ("mke2fs", "e2fsprogs")])?;
+    }
+    let programs = initramfs::programs_archive(architecture, contents, &directory)?;
     let mut machines = Vec::new();
     for kernel in kernels {
         let package = package::fetch(kernel, architecture, &directory)?;
-        let modules = initramfs::modules_archive(&package)?;
+        let modules = match contents {
+            Contents::Minimal => Vec::new(),
+            Contents::Node => fs::read(initramfs::modules_archive(&package)?)?,
+        };
         let initramfs = directory.join(format!("{}.initramfs", kernel.version));
         // The kernel unpacks concatenated archives.
-        fs::write(&initramfs, [fs::read(&programs)?, fs::read(&modules)?].concat())?;
+        fs::write(&initramfs, [fs::read(&programs)?, modules].concat())?;
         machines.push((kernel, package, initramfs));
     }
     let mut rows = Vec::new();
     for machine in &machines {
         let kernel = machine.0;
-        let boots = match (architecture == Architecture::HOST, short) {
-            (false, _) => &[SHORT],
-            (true, true) => kernel.short,
-            (true, false) => kernel.boots,
+        let boots = match depth {
+            Depth::Load => &[LOAD],
+            _ if architecture != Architecture::HOST => &[SHORT],
+            Depth::Short => kernel.short,
+            Depth::Full => kernel.boots,
         };
         rows.extend(sequences(boots).map(|row| (machine, row)));
     }
@@ -269,12 +302,13 @@ pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, short: boo
             let next = rows.lock().unwrap_or_else(PoisonError::into_inner).next();
             let Some(((kernel, package, initramfs), row)) = next else { return Ok(()) };
             boot_all(row, |one| {
-                boot(kernel, one, machine::command(architecture, &package.image, initramfs, one.parameter), &directory)
+                let qemu = machine::command(architecture, kernel.processors, &package.image, initramfs, one.parameter);
+                boot(kernel, one, qemu, &directory)
             })
             .with_context(|| format!("Linux {}; see the logs in {}", kernel.version, directory.display()))?;
         }
     };
-    // One virtual machine per processor: QEMU emulates both of its CPUs in one thread.
+    // One virtual machine per processor: QEMU emulates all of its CPUs in one thread.
     let processors = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         let running: Vec<_> = (0..processors).map(|_| scope.spawn(boot_rows)).collect();
@@ -346,20 +380,20 @@ fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) ->
         qemu.arg("-drive").arg(format!("file={},format=raw,if=virtio", image.display()));
     }
     let mut qemu = qemu.stdin(Stdio::null()).stdout(File::create(&log)?).spawn()?;
+    let console = || fs::read(&log).map(|printed| String::from_utf8_lossy(&printed).replace('\r', ""));
     let ended = loop {
         if qemu.try_wait()?.is_some() {
             break true;
         }
-        if began.elapsed() > TIMEOUT {
+        let timeout = if console()?.contains(STARTED) { TIMEOUT } else { START_TIMEOUT };
+        if began.elapsed() > timeout {
             qemu.kill()?;
             qemu.wait()?;
             break false;
         }
         thread::sleep(Duration::from_millis(200));
     };
-    let mut printed = Vec::new();
-    File::open(&log)?.read_to_end(&mut printed)?;
-    let printed = String::from_utf8_lossy(&printed).replace('\r', "");
+    let printed = console()?;
     let crashed = !printed.contains(STARTED) || printed.contains("Kernel panic") || printed.contains("Oops");
     let failed: Vec<&str> =
         suites.iter().map(|suite| suite.name).filter(|name| !printed.contains(&format!("PASSED {name}\n"))).collect();
@@ -367,7 +401,9 @@ fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) ->
         println!("{printed}");
         return Ok(if crashed { End::Crashed } else { End::Failed(failed.join(", ")) });
     }
-    for line in printed.lines().filter(|line| line.starts_with("KERNEL ") || line.starts_with("test ")) {
+    // The firmware leaves escape sequences before the first line.
+    let printed = &printed[printed.find(STARTED).unwrap_or(0)..];
+    for line in printed.lines().filter(|line| line.starts_with(STARTED) || line.starts_with("test ")) {
         println!("    {line}");
     }
     took(&format!("Linux {} {parameter}", kernel.version), began.elapsed());

@@ -1,12 +1,12 @@
 //! Finds or installs Node, which builds and tests the web UI.
 
-use std::{env, ffi::OsString, fs, path::PathBuf, process::Command};
+use std::{env, ffi::OsString, path::PathBuf, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
 
 use crate::{
     architecture::Architecture,
-    conda::CondaPackage,
+    conda::{self, CondaPackage},
     run::{capture, install_missing, workspace},
 };
 
@@ -18,31 +18,31 @@ const OLDEST: (u32, u32) = if RUNS_TESTS { (20, 19) } else { (18, 0) };
 /// Node with npm, and the libraries that it links.
 const PACKAGES: [CondaPackage; 7] = [
     CondaPackage {
-        build: "icu-78.3-py310h44b86e0_2",
+        build: "linux-64/icu-78.3-py310h44b86e0_2",
         sha256: "9f07834f0c546ab14d885ce0366285f61f44e326c0edd1fc63b8294e113ae432",
     },
     CondaPackage {
-        build: "libgcc-16.2.0-ha9f2e26_7",
+        build: "linux-64/libgcc-16.2.0-ha9f2e26_7",
         sha256: "e031634c3a928f9594eba868bc46ef5230d6571a364a0c63215b06c4563bfcea",
     },
     CondaPackage {
-        build: "libstdcxx-16.2.0-h934c35e_7",
+        build: "linux-64/libstdcxx-16.2.0-h934c35e_7",
         sha256: "fa7018298629fc429971fffd6ecba3d27a7b02e4e890d6a93ea01ffebe8cb745",
     },
     CondaPackage {
-        build: "libuv-1.52.1-h280c20c_1",
+        build: "linux-64/libuv-1.52.1-h280c20c_1",
         sha256: "67761d0206f84140047a367eaf9befe03a7e157a29ee25aee0047b40801cc6b6",
     },
     CondaPackage {
-        build: "libzlib-1.3.2-h25fd6f3_3",
+        build: "linux-64/libzlib-1.3.2-h25fd6f3_3",
         sha256: "eb8a0db0aa570124f7d2a93d7c7f596e3390df5e047818d873baad32985fc736",
     },
     CondaPackage {
-        build: "nodejs-22.22.3-h273caaf_0",
+        build: "linux-64/nodejs-22.22.3-h273caaf_0",
         sha256: "9516dbc3101c01d319286f4d8c51623b9ff7484614aafa66edcb35eccfef0b85",
     },
     CondaPackage {
-        build: "openssl-3.6.5-h781a0a9_0",
+        build: "linux-64/openssl-3.6.5-h781a0a9_0",
         sha256: "9c1533f1cf784f0e250919c0c9762d0b0e6bc727a79290ffb7cea1ceca1d038c",
     },
 ];
@@ -59,14 +59,8 @@ pub(crate) fn setup() -> Result<()> {
         return check().context("install a later Node from https://nodejs.org");
     }
     let directory = directory()?;
-    let partial = directory.with_extension("partial");
-    PACKAGES.iter().try_for_each(|package| package.unpack(&partial))?;
-    // It would hide the machine's on the `PATH` of tests.
-    fs::remove_file(partial.join("bin/openssl"))?;
-    if directory.exists() {
-        fs::remove_dir_all(&directory)?;
-    }
-    fs::rename(partial, &directory)?;
+    // Its openssl would hide the machine's on the `PATH` of tests.
+    conda::install(&PACKAGES, &["bin/openssl"], &directory)?;
     check().with_context(|| format!("the Node in {} does not work", directory.display()))
 }
 

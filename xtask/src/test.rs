@@ -16,7 +16,7 @@ use anyhow::{Result, ensure};
 use clap::{ArgGroup, ValueEnum as _, builder::PossibleValuesParser};
 
 use crate::{
-    build, containerd,
+    build, build_ebpf, containerd,
     run::{ALL_TESTS, END_TO_END, print_step_times, toolchain, workspace},
     setup::{self, Purpose},
 };
@@ -127,7 +127,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     if let Some(name) = &arguments.unit {
         let selection = unit::select(name)?;
         setup::tools(Purpose::UnitTests)?;
-        build::probes()?;
+        build_ebpf::run()?;
         return report.unit_tests(&format!("unit tests of {name}"), &[selection, arguments.nextest].concat());
     }
 

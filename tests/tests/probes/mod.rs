@@ -6,6 +6,7 @@ mod contention;
 mod dns;
 mod failing_names;
 mod lifecycle;
+mod loading;
 mod object;
 mod packets;
 mod reload;

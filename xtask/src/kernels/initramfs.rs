@@ -17,10 +17,11 @@ use crate::{
     system::System,
 };
 
+const BUSYBOX: (&str, &str) = ("busybox", "busybox-static");
 /// Programs from Debian that a node and the tests need, with their packages.
 const PROGRAMS: [(&str, &str); 17] = [
     ("apparmor_parser", "apparmor"),
-    ("busybox", "busybox-static"),
+    BUSYBOX,
     ("dnsmasq", "dnsmasq-base"),
     ("setpriv", "util-linux"),
     ("unshare", "util-linux"),
@@ -86,10 +87,23 @@ const MODULES: [&str; 28] = [
     "nfsd",
 ];
 
+/// What an initramfs has besides the tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Contents {
+    /// Only busybox, which is enough to load the eBPF programs.
+    Minimal,
+    /// Warren, and the programs and kernel modules that a node and its tests need.
+    Node,
+}
+
 /// Builds the archive shared by all kernels: Debian's programs, Warren, the tests, and the libraries they need.
-pub(super) fn programs_archive(architecture: Architecture, directory: &Path) -> Result<PathBuf> {
+pub(super) fn programs_archive(architecture: Architecture, contents: Contents, directory: &Path) -> Result<PathBuf> {
+    let (packaged, own): (&[_], &[_]) = match contents {
+        Contents::Minimal => (&[BUSYBOX], &[]),
+        Contents::Node => (&PROGRAMS, &["warren", "warren-agent", "warren-manager"]),
+    };
     let tests = build_tests(architecture)?;
-    let system = System::with(architecture, "node", &PROGRAMS)?;
+    let system = System::with(architecture, "node", packaged)?;
     let root = directory.join("root");
     if root.exists() {
         fs::remove_dir_all(&root)?;
@@ -102,15 +116,17 @@ pub(super) fn programs_archive(architecture: Architecture, directory: &Path) -> 
     // The agent looks for an init program there.
     fs::create_dir_all(root.join("usr"))?;
     symlink("/bin", root.join("usr/bin"))?;
-    for (program, _) in PROGRAMS {
+    for (program, _) in packaged {
         let found = system.find(program).with_context(|| format!("{program} is missing"))?;
         fs::copy(&found, root.join("bin").join(program))?;
         programs.push(found);
     }
-    // The NFS server's programs need this file to use the network.
     fs::create_dir_all(root.join("etc"))?;
-    fs::copy(system.root.join("etc/netconfig"), root.join("etc/netconfig"))
-        .context("netconfig, of libtirpc-common, is missing")?;
+    if contents == Contents::Node {
+        // The NFS server's programs need this file to use the network.
+        fs::copy(system.root.join("etc/netconfig"), root.join("etc/netconfig"))
+            .context("netconfig, of libtirpc-common, is missing")?;
+    }
     for (file, text) in [
         ("hosts", "127.0.0.1 localhost\n"),
         ("exports", ""),
@@ -143,7 +159,7 @@ pub(super) fn programs_archive(architecture: Architecture, directory: &Path) -> 
     }
     // Powers off without syncing, like a power failure.
     script.push_str("esac\npoweroff -nf\n");
-    for binary in ["warren", "warren-agent", "warren-manager"] {
+    for binary in own {
         let built = architecture.programs("dev").join(binary);
         strip(architecture, &built, &root.join("t").join(binary))?;
         programs.push(built);
@@ -168,10 +184,7 @@ pub(super) fn programs_archive(architecture: Architecture, directory: &Path) -> 
 /// Builds the archive of a kernel's modules, numbered in load order.
 pub(super) fn modules_archive(package: &Package) -> Result<PathBuf> {
     let Package { root, release, .. } = package;
-    let (root, library) = (root.display().to_string(), root.join("lib"));
-    if !library.exists() {
-        symlink("usr/lib", &library)?;
-    }
+    let root = root.display().to_string();
     step("finding the modules", Command::new("depmod").args(["--basedir", &root, release]))?;
     let mut modules = Vec::new();
     for name in MODULES {
@@ -211,7 +224,7 @@ fn pack(directory: &Path, archive: &Path) -> Result<PathBuf> {
 /// First stage: copies the system to a tmpfs and switches to it, because pivot_root does not work on the initramfs.
 const FIRST: &str = "#!/bin/sh
 export PATH=/bin
-for module in /modules/*; do insmod $module; done
+for module in /modules/*; do [ -e $module ] && insmod $module; done
 mount -t tmpfs -o size=2000M root /new
 for entry in bin etc lib lib64 usr var t second; do [ -e /$entry ] && cp -a /$entry /new/; done
 mkdir -p /new/proc /new/sys /new/dev /new/tmp /new/run
@@ -228,7 +241,7 @@ mount -t cgroup2 cgroup /sys/fs/cgroup
 mount -t bpf bpf /sys/fs/bpf
 mkdir -p /dev/pts
 ln -s /proc/self/fd /dev/fd
-ip link set lo up
+busybox ip link set lo up
 echo \"KERNEL $(uname -r)\"
 ";
 

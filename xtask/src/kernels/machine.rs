@@ -16,7 +16,13 @@ pub(super) fn emulator(architecture: Architecture) -> (&'static str, &'static st
 }
 
 /// Returns the command that boots a kernel with one more parameter, and prints its console.
-pub(super) fn command(architecture: Architecture, kernel: &Path, initramfs: &Path, parameter: &str) -> Command {
+pub(super) fn command(
+    architecture: Architecture,
+    processors: u8,
+    kernel: &Path,
+    initramfs: &Path,
+    parameter: &str,
+) -> Command {
     let (machine, processor, console) = match architecture {
         // Vector instructions and five levels of page tables are slow to emulate.
         Architecture::Amd64 => ("q35", "qemu64", "ttyS0"),
@@ -24,8 +30,8 @@ pub(super) fn command(architecture: Architecture, kernel: &Path, initramfs: &Pat
         Architecture::Arm64 => ("virt", "cortex-a72", "ttyAMA0"),
     };
     let mut qemu = Command::new(emulator(architecture).0);
-    qemu.args(["-machine", machine, "-cpu", processor, "-m", "3000", "-smp", "2"])
-        // A single thread for both processors: with two threads, a kernel that patches its own code may execute a
+    qemu.args(["-machine", machine, "-cpu", processor, "-m", "3000", "-smp", &processors.to_string()])
+        // A single thread for all processors: with two threads, a kernel that patches its own code may execute a
         // half-written patch.
         .args(["-accel", "tcg,thread=single", "-nographic", "-no-reboot", "-net", "none"])
         .args(["-append", &format!("console={console} {PARAMETERS} {parameter}")])

@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
@@ -22,11 +23,12 @@ pub(super) struct Package {
 
 impl Package {
     fn unpacked(root: &Path) -> Option<Self> {
-        let files = fs::read_dir(root.join("boot")).ok()?;
-        files.flatten().find_map(|entry| {
-            let release = entry.file_name().to_str()?.strip_prefix("vmlinuz-")?.to_owned();
-            Some(Self { root: root.to_owned(), image: entry.path(), release })
-        })
+        let modules = fs::read_dir(root.join("lib/modules")).ok()?.next()?.ok()?;
+        let release = modules.file_name().into_string().ok()?;
+        // Later packages keep the image with the modules, and copy it to /boot when they are installed.
+        let images = [root.join(format!("boot/vmlinuz-{release}")), modules.path().join("vmlinuz")];
+        let image = images.into_iter().find(|image| image.exists())?;
+        Some(Self { root: root.to_owned(), image, release })
     }
 }
 
@@ -38,7 +40,10 @@ pub(super) fn fetch(kernel: &Kernel, architecture: Architecture, directory: &Pat
     }
     let archive = Archive::binaries(kernel.suite, architecture.debian())?;
     let mut packages = archive.with_dependencies(&[&format!("linux-image-cloud-{}", architecture.debian())])?;
-    packages.retain(|package| package.starts_with("linux-image-"));
+    packages.retain(|package| package.starts_with("linux-") && package.contains("-cloud-"));
     archive.unpack(&packages, &root)?;
+    if !root.join("lib").exists() {
+        symlink("usr/lib", root.join("lib"))?;
+    }
     Package::unpacked(&root).with_context(|| format!("{packages:?} have no kernel"))
 }

@@ -6,12 +6,11 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use serde_json::Value;
-use warren_ebpf_build::Compiler;
 
 use crate::{
-    conda, node,
+    build_ebpf, conda, node,
     run::{ALL_TESTS, capture, cargo, cargo_for_tests, find, step, toolchain, workspace},
     setup,
 };
@@ -131,7 +130,7 @@ fn language(path: &Path) -> Option<Language> {
 /// Type-checks `warren` without agent and manager for macOS, which shows that it makes no Linux-only calls. The compiler
 /// of the eBPF programs has the sources of the standard library, so this needs no other toolchain.
 pub(super) fn client() -> Result<()> {
-    let mut cargo = Compiler::find().context("no compiler has the standard library's sources")?.tool("cargo");
+    let mut cargo = build_ebpf::toolchain()?.tool("cargo");
     cargo
         .current_dir(workspace())
         .args(["check", "--quiet", "--locked", "--package", "warren-cli", "--no-default-features"])

@@ -18,7 +18,7 @@ pub(super) enum Part {
     Suites,
     /// The transcripts of the guides.
     Guides,
-    /// Linux 5.10 and 6.1 in QEMU.
+    /// Linux 5.10, 6.1, 6.12 and the kernel of Debian 13's backports, in QEMU.
     Kernels,
     /// The packages under systemd, and the chart in a Kubernetes cluster of two nodes.
     Platforms,

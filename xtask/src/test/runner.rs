@@ -15,8 +15,10 @@ use super::{
 };
 use crate::{
     architecture::Architecture,
-    collector, containerd, fuzz, kernels, node, platforms,
-    run::{ALL_TESTS, END_TO_END, both, step},
+    collector, containerd, fuzz,
+    kernels::{self, Depth},
+    node, platforms,
+    run::{ALL_TESTS, END_TO_END, both, find, step},
     sim, upgrade,
 };
 
@@ -35,8 +37,8 @@ const FEATURE_SEEDS: [Seeds; 6] = [
 /// The tests that `--area` and `--containerd` choose from.
 const BOTH_TIERS: [Tier; 2] = [Tier::Core, Tier::Part(Part::Features)];
 
-/// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
-const KERNELS: [&str; 2] = ["5.10", "6.1"];
+/// The kernels on which the core loads the eBPF programs: the oldest one, and that of Debian 13.
+const CORE_KERNELS: [&str; 2] = ["5.10", "6.12"];
 
 /// Which end-to-end tests get a second try.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,7 +80,11 @@ impl Runner<'_> {
 
     pub(super) fn core(&mut self, retries: Retries) -> Result<()> {
         let run = Run { filter: self.tiers.filter(&[Tier::Core]), retries, ..Run::default() };
-        all_of([sim::run_seeds(&CORE_SEEDS), self.end_to_end("end-to-end tests of the core", run)])
+        // The simulation has its own clock, so a busy machine does not disturb it as it would the other tests.
+        all_of([
+            both(|| sim::run_seeds(&CORE_SEEDS), load_on_other_kernels).map(drop),
+            self.end_to_end("end-to-end tests of the core", run),
+        ])
     }
 
     /// Runs an area's tests of both tiers.
@@ -90,7 +96,7 @@ impl Runner<'_> {
     pub(super) fn part(&mut self, part: Part) -> Result<()> {
         match part {
             Part::Upgrade => all_of(upgrade::TESTED_RELEASES.map(|release| self.upgrade(release))),
-            Part::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
+            Part::Kernels => kernels::test(kernels::KERNELS.iter().collect(), Architecture::HOST, Depth::Short),
             Part::Platforms => platforms::test(self.nextest),
             _ if !self.nextest.is_empty() => self.tests_of(part),
             Part::Features => all_of([self.benchmark(), sim::run_seeds(&FEATURE_SEEDS), self.tests_of(part)]),
@@ -151,4 +157,12 @@ impl Runner<'_> {
             tests.args(self.nextest).env("PATH", path).envs(run.environment);
         })
     }
+}
+
+fn load_on_other_kernels() -> Result<()> {
+    if find("apt-get").is_none() {
+        println!("==> the eBPF programs were not loaded on other kernels: fetching those needs apt");
+        return Ok(());
+    }
+    kernels::test(kernels::select(&CORE_KERNELS)?, Architecture::HOST, Depth::Load)
 }
