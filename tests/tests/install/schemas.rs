@@ -122,10 +122,21 @@ fn assert_has_stacks_of_the_release(manager: &Manager) {
 /// notifier are in the snapshot, and a second of each in the log. `printed` has the release's output of some commands.
 #[test]
 fn backups_notifiers_and_projects_of_schema_18_are_readable() {
-    let world = World::empty("schema-18");
+    assert_prints_what_the_release_did(18, &[]);
+}
+
+/// The fixture has the same, a backup of the written mount, a service that sleeps, an incident and saved history. The last
+/// two expire, so they are only read. The status of the notifier's deliveries is not stored, and is cut from its output.
+#[test]
+fn sleeping_services_and_backups_of_mounts_of_schema_19_are_readable() {
+    assert_prints_what_the_release_did(19, &["service inspect blog"]);
+}
+
+fn assert_prints_what_the_release_did(released_schema: u32, further_commands: &[&str]) {
+    let world = World::empty("released");
     let mut manager = Manager::new(&world, "m1");
     let directory = manager.directory.clone();
-    let fixture = format!("{FIXTURES}/manager-schema-18.tar.gz");
+    let fixture = format!("{FIXTURES}/manager-schema-{released_schema}.tar.gz");
     let _ = run("tar", &["-xzf", &fixture, "-C", &directory.display().to_string()]).succeeded();
     let released = |file: &str| fs::read_to_string(directory.join(file)).expect("readable");
     let json = |text: String| serde_json::from_str::<Value>(&text).expect("JSON");
@@ -135,7 +146,9 @@ fn backups_notifiers_and_projects_of_schema_18_are_readable() {
         manager.start();
         until("the schema is current", || (schema(&manager) == Some(SCHEMA.into())).then_some(()));
         assert_eq!(manager.warren_line("--stack shop export").succeeded(), released("shop.yaml"));
-        for command in ["backup ls", "notifier ls", "secret ls", "stack history shop", "volume ls"] {
+        for command in
+            ["backup ls", "notifier ls", "secret ls", "stack history shop", "volume ls"].iter().chain(further_commands)
+        {
             let before = json(released(&format!("printed/{}.json", command.replace(' ', "-"))));
             let now = json(manager.warren_line(&format!("--stack shop {command} --format json")).succeeded());
             assert!(extends(&now, &before), "{command} prints {now:#}\ninstead of {before:#}");

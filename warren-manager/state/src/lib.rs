@@ -272,7 +272,7 @@ impl Default for Schema {
 
 /// Newest schema of states and transactions.
 pub const SCHEMA: u32 = SCHEMA_19;
-/// Schema of all state that no release has yet.
+/// Schema of the release 0.2.0: autoscaling, incidents and backups of mounts.
 pub const SCHEMA_19: u32 = 19;
 /// Schema of the release a7b61abe: backups, notifiers and unclaimed volumes.
 pub const SCHEMA_18: u32 = 18;
