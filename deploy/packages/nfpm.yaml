@@ -38,6 +38,7 @@ contents:
   - {src: systemd/warren-agent.service, dst: /usr/lib/systemd/system/warren-agent.service}
   - {src: systemd/warren-manager.service, dst: /usr/lib/systemd/system/warren-manager.service}
   - {src: systemd/warren-observe.service, dst: /usr/lib/systemd/system/warren-observe.service}
+  - {src: systemd/warren-shutdown.service, dst: /usr/lib/systemd/system/warren-shutdown.service}
   - {src: man/*.1, dst: /usr/share/man/man1/}
   - {src: completions/warren.bash, dst: /usr/share/bash-completion/completions/warren}
   - {src: completions/warren.fish, dst: /usr/share/fish/vendor_completions.d/warren.fish}

@@ -204,6 +204,16 @@ impl Site {
         }
     }
 
+    /// Stops a machine's agent, and then its containers with `warren-agent shutdown`.
+    pub fn shut_down(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        assert!(machine.agent.take().expect("it runs").terminate().success());
+        let run = machine.plain_agent_command();
+        let mut command = World::binary("warren-agent");
+        command.arg("shutdown").args(run.get_args().skip(1)).args(&self.agent_arguments);
+        let _ = self.inside(at, || World::run(&mut command)).succeeded();
+    }
+
     /// Cuts a machine's power: it falls silent without closing a connection, and only its disk remains.
     pub fn power_off(&mut self, at: usize) {
         self.hosts.unplug(at);

@@ -5,6 +5,7 @@ mod components;
 mod layout;
 mod peers;
 mod probing;
+mod shutdown;
 mod sources;
 
 use std::{
@@ -172,27 +173,48 @@ pub fn identity(data_dir: &Path) -> Identity {
 }
 
 /// Runs an agent until `shutdown` is cancelled. Calls `started` once it serves. Containers and probes keep running
-/// afterwards.
+/// afterwards, unless systemd is shutting the machine down: then the agent first does what [`shut_down`] does.
 ///
 /// # Errors
 ///
 /// When it cannot start. Later failures are logged and shown by `/ready`.
 pub async fn run(options: Options, shutdown: CancellationToken, started: impl FnOnce()) -> Result<(), Error> {
     let (serving, is_serving) = oneshot::channel();
-    let (outcome, _) = tokio::join!(serve_boxed(options, shutdown, serving), is_serving.map_ok(|()| started()));
+    let exit = async move {
+        shutdown.cancelled().await;
+        if warren_watchdog::is_machine_stopping().await { Exit::StopContainers } else { Exit::KeepContainers }
+    };
+    let (outcome, _) = tokio::join!(serve_boxed(options, Box::pin(exit), serving), is_serving.map_ok(|()| started()));
     outcome
+}
+
+/// Runs an agent that takes the node out of service, stops its containers in order, and exits. The next agent starts
+/// them again.
+///
+/// # Errors
+///
+/// When it cannot start.
+pub async fn shut_down(options: Options) -> Result<(), Error> {
+    serve_boxed(options, Box::pin(async { Exit::StopContainers }), oneshot::channel().0).await
+}
+
+/// What becomes of the containers when the agent exits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exit {
+    KeepContainers,
+    StopContainers,
 }
 
 /// Boxed so that it is compiled here, and not again in each program that awaits it.
 fn serve_boxed(
     options: Options,
-    shutdown: CancellationToken,
+    exit: BoxFuture<'static, Exit>,
     serving: oneshot::Sender<()>,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(serve(options, shutdown, serving))
+    Box::pin(serve(options, exit, serving))
 }
 
-async fn serve(options: Options, shutdown: CancellationToken, serving: oneshot::Sender<()>) -> Result<(), Error> {
+async fn serve(options: Options, exit: BoxFuture<'static, Exit>, serving: oneshot::Sender<()>) -> Result<(), Error> {
     prepare_process(&options)?;
     let listener = endpoint::bind(options.metrics_addr, &options.telemetry.access).await?;
     let data_dir_error = |source| options.data_dir_error(source);
@@ -203,6 +225,8 @@ async fn serve(options: Options, shutdown: CancellationToken, serving: oneshot::
     let components = Components::open(&options, node_id, &cache).await?;
 
     let tasks = TaskTracker::new();
+    let shutdown = CancellationToken::new();
+    let _on_error = shutdown.drop_guard_ref();
     let sources = Sources::start(&options, &components, &tasks, &shutdown).await;
     let supervisor = components.start_supervisor(&options, cache, Arc::clone(&sources.timings)).await?;
     if let Probing::Kernel(maps, groups) = &components.probing {
@@ -225,13 +249,27 @@ async fn serve(options: Options, shutdown: CancellationToken, serving: oneshot::
     let conditions = checks.conditions(&options, &components);
     let session = components.session_options(&options, sources.reported, recorder, conditions)?;
     let actions = supervisor.actions();
-    tasks.spawn(vital(session::run(session, supervisor, components.board.clone(), link, shutdown.clone())));
+    let stop_order = supervisor.stop_order();
+    tasks.spawn(vital(session::run(session, supervisor, components.board.clone(), link.clone(), shutdown.clone())));
     tracing::info!(metrics = %options.metrics_addr, hostname = options.hostname.get(), "the agent has started");
     let _ = serving.send(());
 
-    endpoint.serve(listener, shutdown.clone().cancelled_owned()).await;
+    let exit = async {
+        let exit = exit.await;
+        if exit == Exit::StopContainers {
+            let stopped = shutdown::run(&components.departure, &link, &components.directory, &stop_order);
+            warren_watchdog::without_stop_timeout(stopped).await;
+        }
+        shutdown.cancel();
+        exit
+    };
+    let ((), exit) = tokio::join!(endpoint.serve(listener, shutdown.clone().cancelled_owned()), exit);
     tasks.close();
     tasks.wait().await;
+    if exit == Exit::StopContainers {
+        // Until now it has forwarded requests to other nodes.
+        ingress::finish(&options.ingress.directory).await;
+    }
     if !actions.end(ACTIONS_TIMEOUT).await {
         tracing::warn!(
             "stopping while containerd still works on a container; the agent continues with it when it runs again"

@@ -4,6 +4,7 @@ mod endpoint;
 mod engine_logs;
 mod privileges;
 mod reset;
+mod shutdown;
 mod top;
 mod why;
 
@@ -61,6 +62,10 @@ enum Command {
     /// Show the requests, DNS queries, and create, start and stop times of this host's workloads in the last five minutes.
     /// Asks the running agent.
     Top(top::TopArguments),
+    /// Take this node out of service and stop its containers in order, before the machine shuts down. They start again
+    /// with the agent. Stop the agent first, and give this command its settings. Not needed under systemd.
+    #[command(mut_args(|argument| argument.hide(true)))]
+    Shutdown(Box<AgentArguments>),
     /// Remove what the agent has set up on this machine: containers, network, eBPF programs, secrets and cgroups.
     /// Containers that still run are stopped. Stop the agent first.
     #[command(mut_args(|argument| {
@@ -562,6 +567,9 @@ async fn run(command: Command, absence: Option<String>) -> anyhow::Result<()> {
         }
         Command::Why(arguments) => shutdown.run_until_cancelled(why::run(arguments)).await.context("interrupted")??,
         Command::Top(arguments) => shutdown.run_until_cancelled(top::run(arguments)).await.unwrap_or(Ok(()))?,
+        Command::Shutdown(arguments) => {
+            shutdown.run_until_cancelled(shutdown::run(&arguments)).await.context("interrupted")??;
+        }
         Command::Reset(arguments) => {
             let reset = reset::run(&arguments.agent, arguments.delete_data);
             shutdown.run_until_cancelled(reset).await.context("interrupted")??;

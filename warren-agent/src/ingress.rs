@@ -44,6 +44,8 @@ const AGAIN: Duration = Duration::from_millis(20);
 /// Whether the kernel hands connections that a process has not accepted yet to the one that replaces it (since Linux
 /// 5.14). It would otherwise reset them, and those whose handshake is in progress.
 const MIGRATE_CONNECTIONS: &str = "/proc/sys/net/ipv4/tcp_migrate_req";
+/// How long a machine's shutdown waits for the requests of the ingress.
+const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of the queue of connections that are not accepted yet.
 const BACKLOG: u32 = 1024;
 
@@ -460,6 +462,18 @@ async fn drain(socket: &Path, take_spans: bool) -> Vec<u8> {
     let request = IngressControl { drain: true, take_spans, ..Default::default() };
     // It may have been killed.
     call(socket, &request).await.map(|report| report.spans).unwrap_or_default()
+}
+
+/// Drains the ingress processes with sockets in this directory, and waits a while for their last requests.
+pub(crate) async fn finish(directory: &Path) {
+    for socket in others(directory, Path::new("")) {
+        // An error means that the process has ended.
+        if let Ok(process) = Standby::of(&socket).await {
+            drain(&socket, false).await;
+            let _ = tokio::time::timeout(LAST_REQUESTS_TIMEOUT, process.ended()).await;
+        }
+        let _ = fs::remove_file(socket);
+    }
 }
 
 /// Ends the ingress processes with sockets in this directory, and removes it.

@@ -2,6 +2,7 @@
 //! reconnects by itself, and nothing is lost meanwhile: the latest status of each container is kept until it is sent,
 //! telemetry is cumulative.
 
+mod departure;
 mod link;
 mod liveness;
 mod load;
@@ -43,6 +44,7 @@ use crate::{
     tasks::{self, Board, Supervisor},
     volumes::Volumes,
 };
+pub(crate) use departure::Departure;
 pub use link::SessionStatus;
 use liveness::{heartbeats, renew_leases};
 pub(crate) use registration::Registration;
@@ -92,6 +94,8 @@ pub struct Options {
     pub(crate) copies: KeptCopies,
     /// Leases of services and exclusive volumes.
     pub(crate) leases: Leases,
+    /// The progress of the machine's shutdown.
+    pub(crate) departure: Departure,
 }
 
 impl std::fmt::Debug for Options {
@@ -327,6 +331,8 @@ impl Session<'_> {
             AbortOnDropHandle::new(tokio::spawn(reports))
         });
         let mut sent_telemetry = SentTelemetry::default();
+        let moves = self.options.departure.clone().await_moves(dispatcher.clone(), self.options.node_id.clone());
+        let _moves = AbortOnDropHandle::new(tokio::spawn(moves));
         let (leased, shortest) = watch::channel(supervisor.shortest_lease());
         let renewals = renew_leases(self.options.leases.clone(), dispatcher, self.options.node_id.clone(), shortest);
         let _renewals = AbortOnDropHandle::new(tokio::spawn(renewals));

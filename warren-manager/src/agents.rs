@@ -27,6 +27,7 @@ use crate::{
     caller::Caller,
     clock::Timestamp,
     control::{
+        drain,
         liveness::{Liveness, RESTIC_MISSING},
         reconciler::Moment,
     },
@@ -54,6 +55,8 @@ const QUEUE: usize = 16;
 /// that starts hundreds of containers per second stays within the limit.
 const MESSAGES: Pace = Pace { burst: 2000, pause: Duration::from_millis(2) };
 const BYTES_OF_ONE: usize = 16 << 10;
+/// Interval between looks at the containers of a node that is shutting down.
+const MOVES_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Exports a span for each traced container that is sent to its node: from the scheduler's decision until now,
 /// including the Raft commit.
@@ -484,6 +487,25 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         }
         self.liveness.heard(&node);
         Ok(Response::new(v1::RenewLeaseResponse {}))
+    }
+
+    async fn await_moves(
+        &self,
+        request: Request<v1::AwaitMovesRequest>,
+    ) -> Result<Response<v1::AwaitMovesResponse>, Status> {
+        let caller = Caller::of(&request)?.clone();
+        let node = NodeId::from(request.into_inner().node_id);
+        caller.check_node(&node)?;
+        let standing = |node: &NodeId| self.liveness.standing(node);
+        // The agent ends the call when it has waited long enough.
+        while *self.leads.borrow() {
+            let moment = self.moment(self.store.now());
+            if standing(&node).is_shutting_down && !drain::has_moving(&self.store.view(), &node, &standing, moment) {
+                return Ok(Response::new(v1::AwaitMovesResponse {}));
+            }
+            tokio::time::sleep(MOVES_POLL_INTERVAL).await;
+        }
+        Err(Status::unavailable("this manager does not lead"))
     }
 
     async fn session(

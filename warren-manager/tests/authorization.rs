@@ -234,8 +234,9 @@ const MEMBERS: [&str; 6] = [
     "/warren.v1.Cluster/ConfirmAuthorities",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
-const NODES: [&str; 7] = [
+const NODES: [&str; 8] = [
     "/warren.v1.Nodes/RegisterNode",
+    "/warren.v1.Dispatcher/AwaitMoves",
     "/warren.v1.Dispatcher/RenewLease",
     "/warren.v1.Dispatcher/Session",
     "/warren.v1.Dispatcher/UploadLogs",

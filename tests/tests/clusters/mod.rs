@@ -11,5 +11,6 @@ mod placement;
 mod reboot;
 mod recovery;
 mod restarts;
+mod shutdown;
 mod slow_links;
 mod soak;

@@ -199,6 +199,11 @@ impl Directory {
         });
     }
 
+    /// Stops answering the pings of other nodes, which then avoid this node's containers, until the agent restarts.
+    pub fn fall_silent(&self) {
+        self.0.tables.send_modify(|tables| tables.has_fallen_silent = true);
+    }
+
     /// Removes a container that no longer exists.
     pub fn forget(&self, container: &str) {
         self.own().serving.remove(container);

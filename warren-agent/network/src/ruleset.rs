@@ -195,6 +195,9 @@ pub(super) fn render(
         rules.add(if at.is_ipv4() { "closed4" } else { "closed6" }, format!("{} . {}", at.ip(), at.port()), None);
     }
     out.push_str(&guards::render(addressing, &rules, overlay));
+    if let Some(overlay) = overlay.filter(|_| tables.has_fallen_silent) {
+        out.push_str(&guards::silence(overlay));
+    }
     rules.chains.extend([ISOLATION, INTERNAL].map(|chain| (chain.to_owned(), Vec::new())));
     rules.static_chains = out;
     (rules, conflicts)

@@ -51,6 +51,8 @@ impl NodeChecks {
         conditions.add("containerd_unavailable", true, Duration::ZERO, move || finding.check());
         let finding = self.disk.clone();
         conditions.add("disk_full", true, Duration::ZERO, move || finding.check());
+        let departure = components.departure.clone();
+        conditions.add("shutting_down", true, Duration::ZERO, move || departure.check());
         let ports = network.clone();
         conditions.add("port_conflict", false, Duration::ZERO, move || ports.check_ports());
         let ports = network.clone();
@@ -109,6 +111,8 @@ impl NodeChecks {
         checks.add("dns", move || resolver.check());
         let link = link.clone();
         checks.add("manager", move || link.check());
+        let departure = components.departure.clone();
+        checks.add("shutdown", move || departure.check());
         checks
     }
 }

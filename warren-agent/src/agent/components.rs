@@ -27,7 +27,8 @@ use crate::{
     node,
     runtime::{self, Containerd, Images},
     secrets::Secrets,
-    session, stats,
+    session::{self, Departure},
+    stats,
     tasks::{self, Board, Cache, Supervisor, Timings},
     volumes::Volumes,
 };
@@ -36,6 +37,7 @@ use crate::{
 pub(super) struct Components {
     pub(super) board: Board,
     pub(super) containerd: Containerd,
+    pub(super) departure: Departure,
     pub(super) directory: Directory,
     pub(super) ingress: Ingress,
     pub(super) meters: Meters,
@@ -97,6 +99,7 @@ impl Components {
         Ok(Self {
             board: Board::default(),
             containerd,
+            departure: Departure::default(),
             directory,
             ingress,
             meters,
@@ -200,6 +203,7 @@ impl Components {
             network: self.network.clone(),
             logs: self.logs.clone(),
             leases: self.leases.clone(),
+            departure: self.departure.clone(),
             execs: execs.map_err(|source| options.data_dir_error(source))?,
         })
     }

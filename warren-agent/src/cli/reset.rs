@@ -11,12 +11,12 @@ use crate::{
     agent::{self, Options},
     cgroup, disk, ingress, membership, network, node,
     probes::{self, Maps},
-    runtime::{self, Containerd, Images, SIGKILL, kill_shim},
+    runtime::{self, Containerd, FoundContainer, Images, SIGKILL, kill_shim},
+    tasks::StopOptions,
     volumes,
 };
 
-const SIGTERM: u32 = 15;
-/// How long containers may take to stop after each signal, and the runtime to delete them.
+/// How long containers may take to end after SIGKILL, and the runtime to delete them.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// Removes containers, ingress, network, eBPF programs, secrets and cgroups, and with `delete_data` also images, logs
@@ -74,7 +74,7 @@ async fn containers(options: &Options, has_run: bool, images: bool) -> anyhow::R
     }
     let containerd = runtime::connect(&options.containerd_socket, &options.containerd_namespace).await?;
     let found = containerd.containers().await?;
-    let removed = join_all(found.iter().map(|found| removed(&containerd, &found.id, found.task.is_some()))).await;
+    let removed = join_all(found.iter().map(|found| removed(&containerd, found))).await;
     removed.into_iter().collect::<anyhow::Result<()>>()?;
     containerd.remove_roots(|_| false).await?;
     if images {
@@ -86,11 +86,13 @@ async fn containers(options: &Options, has_run: bool, images: bool) -> anyhow::R
     Ok(())
 }
 
-async fn removed(containerd: &Containerd, id: &str, has_task: bool) -> anyhow::Result<()> {
-    if has_task {
-        for signal in [SIGTERM, SIGKILL] {
+async fn removed(containerd: &Containerd, container: &FoundContainer) -> anyhow::Result<()> {
+    let id = &container.id;
+    if container.task.is_some() {
+        let stop = StopOptions::from_labels(&container.labels);
+        for (signal, time_limit) in [(stop.signal, stop.timeout), (SIGKILL, MAX_WAIT)] {
             containerd.kill_task(id, signal, signal == SIGKILL).await?;
-            if tokio::time::timeout(MAX_WAIT, containerd.wait_task(id)).await.is_ok() {
+            if tokio::time::timeout(time_limit, containerd.wait_task(id)).await.is_ok() {
                 break;
             }
         }

@@ -21,6 +21,8 @@ struct Entries {
     exits: BTreeMap<String, i32>,
     /// Why containers are being stopped although their desired state is running.
     failing: BTreeMap<String, String>,
+    /// The containers that were stopped for a shutdown. Their state is the one that they had before.
+    suspended: BTreeSet<String>,
     /// Traces of containers' starts, as `traceparent`.
     traces: BTreeMap<String, String>,
     /// The services whose new containers wait until a token is cancelled.
@@ -122,6 +124,20 @@ impl Board {
         self.entries().failing.get(id).cloned().unwrap_or_default()
     }
 
+    /// Records whether a container was stopped for a shutdown, and has not resumed yet.
+    pub(super) fn set_suspended(&self, id: &str, is_suspended: bool) {
+        let suspended = &mut self.entries().suspended;
+        if is_suspended {
+            suspended.insert(id.to_owned());
+        } else {
+            suspended.remove(id);
+        }
+    }
+
+    pub(super) fn is_suspended(&self, id: &str) -> bool {
+        self.entries().suspended.contains(id)
+    }
+
     /// Records the exit code of a container's first process, as the probes saw it; `None` before its exit.
     pub(crate) fn set_exit_code(&self, id: &str, code: Option<i32>) {
         let mut entries = self.entries();
@@ -153,6 +169,7 @@ impl Board {
         let mut entries = self.entries();
         entries.exits.remove(id);
         entries.failing.remove(id);
+        entries.suspended.remove(id);
         entries.statuses.remove(id);
         entries.owners.remove(id);
         entries.unsent.remove(id);
@@ -180,7 +197,7 @@ impl Board {
     pub(crate) fn running(&self) -> Vec<RunningContainer> {
         let entries = self.entries();
         let running = entries.statuses.iter().filter(|(_, status)| status.state() == v1::ContainerState::Running);
-        let running = running.map(|(id, status)| {
+        let running = running.filter(|(id, _)| !entries.suspended.contains(*id)).map(|(id, status)| {
             let (service, slot) = entries.owners.get(id).cloned().unwrap_or_default();
             RunningContainer { id: id.clone(), pid: status.pid, service, slot }
         });

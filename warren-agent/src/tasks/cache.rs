@@ -24,6 +24,9 @@ pub struct CachedContainer {
     /// failed, whatever its exit code. Otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub failing: String,
+    /// Whether the container was stopped for a shutdown, and starts again whatever its restart policy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -34,7 +37,7 @@ impl CachedContainer {
     /// A container's assignment, its latest status, and why it is being stopped.
     #[must_use]
     pub fn new(assignment: v1::Assignment, status: v1::ContainerStatus, failing: String) -> Self {
-        Self { assignment, status, healthy_nanos: 0, failing }
+        Self { assignment, status, healthy_nanos: 0, failing, is_suspended: false }
     }
 
     fn encode(mut self) -> io::Result<Vec<u8>> {

@@ -39,6 +39,8 @@ pub enum Ending {
     Failed(String),
     /// It was removed before it ran.
     Cancelled,
+    /// It was stopped because the machine shuts down, and starts again with the next agent.
+    Suspended,
 }
 
 /// An event in the life of a container.
@@ -58,6 +60,9 @@ pub enum Event {
     Drained,
     /// Its lease has expired: it must be stopped at once.
     Expired,
+    /// The machine shuts down: it must be drained and stopped, and then has this ending. If it is still being prepared,
+    /// it is suspended.
+    Shutdown(Ending),
     /// Its process id was found, which was unknown when it was adopted. The worker handles this; the state machine
     /// ignores it.
     Found(u32),
@@ -95,6 +100,8 @@ pub struct Lifecycle {
     removing: bool,
     /// Why the container is being stopped, unless it is being removed.
     unhealthy: Option<String>,
+    /// The ending of a container that is being stopped for a shutdown.
+    shutdown: Option<Ending>,
     ending: Option<Ending>,
 }
 
@@ -102,21 +109,31 @@ impl Lifecycle {
     /// Creates the state machine of a newly assigned container, and its first actions.
     #[must_use]
     pub fn assigned() -> (Self, Vec<Action>) {
-        let lifecycle = Self { phase: Phase::Preparing, removing: false, unhealthy: None, ending: None };
-        (lifecycle, vec![Action::Report, Action::Prepare])
+        (Self::in_phase(Phase::Preparing), vec![Action::Report, Action::Prepare])
     }
 
     /// Creates the state machine of a container that was found running, and its first actions.
     #[must_use]
     pub fn adopted() -> (Self, Vec<Action>) {
-        (Self { phase: Phase::Running, removing: false, unhealthy: None, ending: None }, vec![Action::Report])
+        (Self::in_phase(Phase::Running), vec![Action::Report])
     }
 
     /// Creates the state machine of a container that was found after its end, and its first actions.
     #[must_use]
     pub fn ended(ending: Ending) -> (Self, Vec<Action>) {
-        let lifecycle = Self { phase: Phase::Cleaning, removing: false, unhealthy: None, ending: Some(ending) };
-        (lifecycle, vec![Action::Report, Action::Clean])
+        let mut lifecycle = Self::in_phase(Phase::Cleaning);
+        let actions = lifecycle.end(ending);
+        (lifecycle, actions)
+    }
+
+    fn in_phase(phase: Phase) -> Self {
+        Self { phase, removing: false, unhealthy: None, shutdown: None, ending: None }
+    }
+
+    /// Whether the container is being stopped because the machine shuts down.
+    #[must_use]
+    pub fn is_shutting_down(&self) -> bool {
+        self.shutdown.is_some()
     }
 
     /// Returns the container's state.
@@ -143,6 +160,11 @@ impl Lifecycle {
         vec![Action::Report, Action::Clean]
     }
 
+    fn drain(&mut self) -> Vec<Action> {
+        self.phase = Phase::Draining;
+        vec![Action::Drain]
+    }
+
     fn stop(&mut self) -> Vec<Action> {
         self.phase = Phase::Stopping;
         vec![Action::Stop]
@@ -151,6 +173,10 @@ impl Lifecycle {
     /// Handles an event and returns the actions that it requires. An event that does not fit the state is late, and is
     /// ignored.
     pub fn on(&mut self, event: Event) -> Vec<Action> {
+        if event == Event::Remove {
+            // It will not start again.
+            self.shutdown = None;
+        }
         match (self.phase, event) {
             (Phase::Preparing | Phase::Starting, Event::Remove) => {
                 // Wait for the step in progress: its result decides how to continue.
@@ -161,12 +187,22 @@ impl Lifecycle {
                 self.unhealthy = None;
                 self.stop()
             }
+            (Phase::Preparing | Phase::Starting, Event::Shutdown(ending)) if !self.removing => {
+                self.shutdown = Some(ending);
+                Vec::new()
+            }
+            (Phase::Running, Event::Shutdown(ending)) => {
+                self.shutdown = Some(ending);
+                self.drain()
+            }
+            (Phase::Preparing, Event::Prepared(_)) if self.is_shutting_down() => self.end(Ending::Suspended),
             (Phase::Preparing, Event::Prepared(Ok(()))) if self.removing => self.end(Ending::Cancelled),
             (Phase::Preparing, Event::Prepared(Ok(()))) => {
                 self.phase = Phase::Starting;
                 vec![Action::Report, Action::Start]
             }
             (Phase::Preparing, Event::Prepared(Err(ending))) | (Phase::Starting, Event::Started(Err(ending))) => {
+                let ending = self.shutdown.take().unwrap_or(ending);
                 self.end(if self.removing { Ending::Cancelled } else { ending })
             }
             (Phase::Starting, Event::Started(Ok(()))) => {
@@ -174,14 +210,19 @@ impl Lifecycle {
                 let mut actions = vec![Action::Report];
                 if self.removing {
                     actions.extend(self.stop());
+                } else if self.is_shutting_down() {
+                    actions.extend(self.drain());
                 }
                 actions
             }
-            (Phase::Running | Phase::Draining, Event::Exited(code)) => self.end(Ending::Exited(code)),
+            (Phase::Running | Phase::Draining, Event::Exited(code)) => match self.shutdown.take() {
+                // What it depends on may have stopped on another machine.
+                Some(ending) if code != 0 => self.end(ending),
+                _ => self.end(Ending::Exited(code)),
+            },
             (Phase::Running, Event::Unhealthy(why)) => {
                 self.unhealthy = Some(why);
-                self.phase = Phase::Draining;
-                vec![Action::Drain]
+                self.drain()
             }
             (Phase::Draining, Event::Drained) => self.stop(),
             (Phase::Running | Phase::Draining, Event::Expired) => {
@@ -195,9 +236,10 @@ impl Lifecycle {
                 self.unhealthy = None;
                 Vec::new()
             }
-            (Phase::Stopping, Event::Exited(code)) => match self.unhealthy.take() {
-                Some(why) => self.end(Ending::Failed(why)),
-                None => self.end(Ending::Stopped(code)),
+            (Phase::Stopping, Event::Exited(code)) => match (self.unhealthy.take(), self.shutdown.take()) {
+                (Some(why), _) => self.end(Ending::Failed(why)),
+                (None, Some(ending)) => self.end(ending),
+                (None, None) => self.end(Ending::Stopped(code)),
             },
             (Phase::Stopping, Event::KillDue) => vec![Action::Kill],
             (Phase::Cleaning, Event::Cleaned) => {
@@ -273,6 +315,27 @@ mod tests {
         assert_eq!(actions.last(), Some(&Action::Stop));
     }
 
+    #[test]
+    fn a_shutdown_suspends_a_container_unless_it_completes_or_is_removed() {
+        use Event::{Drained, Exited, Prepared, Remove, Started};
+        let failed = || Ending::Failed("a job".to_owned());
+        let (suspend, fail) = (|| Event::Shutdown(Ending::Suspended), || Event::Shutdown(failed()));
+        let running = |more: Vec<Event>| [vec![Prepared(Ok(())), Started(Ok(()))], more].concat();
+        for (events, ending) in [
+            (running(vec![suspend(), Drained, Exited(0)]), Ending::Suspended),
+            (running(vec![suspend(), Exited(1)]), Ending::Suspended),
+            (running(vec![suspend(), Exited(0)]), Ending::Exited(0)),
+            (running(vec![suspend(), Drained, Remove, Exited(0)]), Ending::Stopped(0)),
+            (running(vec![Remove, suspend(), Exited(0)]), Ending::Stopped(0)),
+            (running(vec![fail(), Drained, Exited(0)]), failed()),
+            (vec![fail(), Prepared(Err(Ending::Cancelled))], Ending::Suspended),
+            (vec![Remove, suspend(), Prepared(Ok(()))], Ending::Cancelled),
+            (vec![Prepared(Ok(())), suspend(), Started(Ok(())), Drained, Exited(0)], Ending::Suspended),
+        ] {
+            assert_eq!(run(events.clone()).0.ending(), Some(&ending), "{events:?}");
+        }
+    }
+
     fn event() -> impl Strategy<Value = Event> {
         prop_oneof![
             Just(Event::Remove),
@@ -284,6 +347,7 @@ mod tests {
             Just(Event::Unhealthy(String::new())),
             Just(Event::Drained),
             Just(Event::Expired),
+            Just(Event::Shutdown(Ending::Suspended)),
             Just(Event::KillDue),
             Just(Event::Cleaned),
         ]

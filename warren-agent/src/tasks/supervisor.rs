@@ -14,7 +14,7 @@ use warren_proto::v1::{self, AssignmentKind, ContainerState};
 use warren_telemetry::{Exemplar, signals};
 
 use super::{
-    Board, Cache, CachedContainer, Ending, Timings,
+    Board, Cache, CachedContainer, Ending, StopOrder, Timings,
     alone::Alone,
     worker::{Beginning, LOST, NodeSettings, Registrar, Shared, Spawned, StopOptions, Worker},
     writers::Writers,
@@ -201,6 +201,9 @@ impl Supervisor {
             writers: Writers::default(),
             kept_roots: Mutex::default(),
             leases: options.leases,
+            stop_order: StopOrder::default(),
+            has_assignments: CancellationToken::new(),
+            has_been_alone: CancellationToken::new(),
             actions: TaskTracker::new(),
             stopping: CancellationToken::new(),
         });
@@ -219,7 +222,8 @@ impl Supervisor {
             leased: BTreeMap::new(),
             expired: BTreeSet::new(),
         };
-        for CachedContainer { assignment, status, failing, .. } in supervisor.shared.cache.load() {
+        for CachedContainer { assignment, status, failing, is_suspended, .. } in supervisor.shared.cache.load() {
+            supervisor.shared.board.set_suspended(&assignment.container_id, is_suspended);
             if !failing.is_empty() {
                 supervisor.shared.board.set_failing(&assignment.container_id, &failing);
             }
@@ -268,6 +272,7 @@ impl Supervisor {
         }
         if complete {
             self.remove_orphans();
+            self.shared.has_assignments.cancel();
         }
         Ok(())
     }
@@ -285,6 +290,7 @@ impl Supervisor {
     /// Restarts containers that have ended by themselves, according to their restart policy. For use while no manager
     /// is reachable.
     pub fn restart_ended(&mut self) {
+        self.shared.has_been_alone.cancel();
         let ended = self.workers.iter().filter(|(id, worker)| worker.is_finished() && self.assigned.contains(*id));
         let ended: Vec<_> = ended.map(|(id, _)| id.clone()).collect();
         for id in ended {
@@ -334,6 +340,7 @@ impl Supervisor {
     pub(crate) fn stop_expired(&mut self) {
         for (id, _) in self.leased.iter().filter(|(_, lease)| self.shared.leases.is_expired(**lease)) {
             let runs = self.shared.board.get(id).is_some_and(|status| status.state() == ContainerState::Running);
+            let runs = runs && !self.shared.board.is_suspended(id);
             if let Some(worker) = self.workers.get(id).filter(|_| runs && self.expired.insert(id.clone())) {
                 worker.expire();
             }
@@ -378,6 +385,7 @@ impl Supervisor {
         let found = self.found.remove(&id);
         let had_ended = cached.and_then(ending_of).is_some();
         let beginning = match beginning(found.as_ref(), cached, assignment.at_most_once()) {
+            _ if self.shared.board.is_suspended(&id) && !had_ended => Beginning::Suspended,
             // It was never started, or nothing is left of it: it counts as ended.
             Beginning::New if !to_run => Beginning::Ended(Ending::Cancelled, None),
             // The managers' record is from a backup, and the node has since run it and cleaned up.
@@ -456,6 +464,11 @@ impl Supervisor {
     #[must_use]
     pub fn containerd(&self) -> Containerd {
         self.shared.containerd.clone()
+    }
+
+    /// Returns the order in which the containers stop when the machine shuts down.
+    pub(crate) fn stop_order(&self) -> StopOrder {
+        self.shared.stop_order.clone()
     }
 
     /// Returns the actions in progress, for an agent that is stopping.

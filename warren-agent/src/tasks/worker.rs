@@ -3,6 +3,7 @@
 mod join;
 mod prepare;
 mod stop;
+mod suspend;
 mod trace;
 mod watch;
 mod writes;
@@ -24,9 +25,13 @@ use warren_spec::Policy;
 use warren_telemetry::signals;
 use warren_watchdog::vital;
 
-use self::trace::{end_step, end_trace};
+use self::{
+    suspend::SHUTTING_DOWN,
+    trace::{end_step, end_trace},
+};
 use super::{
-    Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, Timings, writers::Writers,
+    Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, StopOrder, Timings,
+    writers::Writers,
 };
 use crate::{
     blobs::Blobs,
@@ -50,7 +55,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const PULL_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between retries while containerd is unavailable.
 const RETRY: Duration = Duration::from_millis(500);
-/// How long an unhealthy container keeps running, so that all nodes remove its endpoint and pending requests finish.
+/// How long a container that the agent drains keeps running, so that all nodes remove its endpoint and pending requests finish.
 const DRAIN: Duration = Duration::from_secs(2);
 const SIGTERM: u32 = 15;
 
@@ -63,13 +68,13 @@ pub(super) mod label {
 
 /// How to stop a container.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StopOptions {
-    pub(super) signal: u32,
-    pub(super) timeout: Duration,
+pub(crate) struct StopOptions {
+    pub(crate) signal: u32,
+    pub(crate) timeout: Duration,
 }
 
 impl StopOptions {
-    pub(super) fn from_labels(labels: &HashMap<String, String>) -> Self {
+    pub(crate) fn from_labels(labels: &HashMap<String, String>) -> Self {
         let signal = labels.get(label::STOP_SIGNAL).and_then(|signal| warren_spec::signal(signal)).unwrap_or(SIGTERM);
         let timeout = labels.get(label::STOP_TIMEOUT_MS).and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
         Self { signal, timeout: timeout.unwrap_or(DEFAULT_STOP_TIMEOUT) }
@@ -136,6 +141,11 @@ pub(super) struct Shared {
     /// The roots that the managers want kept; `None` until they have said so.
     pub(super) kept_roots: Mutex<Option<Vec<String>>>,
     pub(super) leases: Leases,
+    pub(super) stop_order: StopOrder,
+    /// Cancelled when a manager has sent this agent its first assignments.
+    pub(super) has_assignments: CancellationToken,
+    /// Cancelled when the node first restarts containers by itself, because no manager answers.
+    pub(super) has_been_alone: CancellationToken,
     /// Actions in progress. Once this is closed, no further action begins.
     pub(super) actions: TaskTracker,
     /// Cancelled after `actions` has been closed, to interrupt what can be interrupted.
@@ -160,7 +170,9 @@ impl Shared {
         let current = || {
             let status = self.board.update(id, change);
             self.directory.set_serving(id, serving(&status));
-            CachedContainer::new(assignment.clone(), status, self.board.failing(id))
+            let mut cached = CachedContainer::new(assignment.clone(), status, self.board.failing(id));
+            cached.is_suspended = self.board.is_suspended(id);
+            cached
         };
         // This blocks until the data is on disk, and the thread has other tasks.
         tokio::task::block_in_place(|| self.cache.store(id, current));
@@ -178,6 +190,8 @@ fn serving(status: &v1::ContainerStatus) -> Serving {
 pub(super) enum Beginning {
     /// It does not exist yet.
     New,
+    /// It was stopped for a shutdown, and starts again.
+    Suspended,
     /// Its task runs. `is_certain` is false if containerd cannot determine the task's state at the moment.
     Running { pid: u32, is_certain: bool },
     /// It has ended; at this time, if containerd reports it.
@@ -192,6 +206,8 @@ pub(super) struct Worker {
     stop: StopOptions,
     /// Whether an earlier agent has created the container, and may have died while containerd created its task.
     may_have_stray_shim: bool,
+    /// Whether it starts again after a shutdown.
+    resumes: bool,
     lifecycle: Lifecycle,
     sender: mpsc::UnboundedSender<Event>,
     events: mpsc::UnboundedReceiver<Event>,
@@ -204,7 +220,7 @@ pub(super) struct Worker {
     starting: Arc<Mutex<Option<Span>>>,
     /// Cancelled when the container is drained, is stopped or exits: its health and readiness are not watched any more.
     ended: CancellationToken,
-    /// Cancelled when the container is to be removed, or the agent stops.
+    /// Cancelled when the container is to be removed or suspended, or the agent stops.
     removing: CancellationToken,
 }
 
@@ -257,7 +273,7 @@ impl Worker {
     ) -> Spawned {
         let (sender, events) = mpsc::unbounded_channel();
         let (lifecycle, actions) = match &beginning {
-            Beginning::New => Lifecycle::assigned(),
+            Beginning::New | Beginning::Suspended => Lifecycle::assigned(),
             Beginning::Running { .. } => Lifecycle::adopted(),
             Beginning::Ended(ending, _) => Lifecycle::ended(ending.clone()),
         };
@@ -268,6 +284,7 @@ impl Worker {
             assignment,
             stop,
             may_have_stray_shim: exists && !matches!(beginning, Beginning::Running { .. }),
+            resumes: matches!(beginning, Beginning::Suspended),
             lifecycle,
             sender: sender.clone(),
             events,
@@ -278,7 +295,8 @@ impl Worker {
             ended: CancellationToken::new(),
             removing: removing.clone(),
         };
-        if let Some(assignment) = worker.assignment.as_ref().filter(|_| !matches!(beginning, Beginning::New)) {
+        let is_to_start = matches!(beginning, Beginning::New | Beginning::Suspended);
+        if let Some(assignment) = worker.assignment.as_ref().filter(|_| !is_to_start) {
             // So that what was mounted before the agent's restart is unmounted with the container.
             worker.shared.volumes.keep(&worker.id, &assignment.volumes);
             worker.shared.logs.adopt(assignment);
@@ -289,13 +307,19 @@ impl Worker {
         match beginning {
             Beginning::Running { pid, is_certain } => worker.adopt(pid, is_certain),
             Beginning::Ended(_, Some(at)) => worker.note(|status| status.finished_at = Some(timestamp(at))),
+            // Also for the managers, which may not have heard of the shutdown.
+            Beginning::Suspended => worker.report_suspension(),
             Beginning::New | Beginning::Ended(_, None) => {}
         }
         if let Some(Ending::Exited(code) | Ending::Stopped(code)) = worker.lifecycle.ending() {
             let code = *code;
             worker.note(|status| status.exit_code = Some(code));
         }
-        let task = tokio::spawn(vital(worker.run(actions)));
+        let shutdown = worker.follow_shutdown();
+        let task = tokio::spawn(vital(async move {
+            worker.run(actions).await;
+            drop(shutdown);
+        }));
         Spawned { sender, removing, task }
     }
 
@@ -338,6 +362,9 @@ impl Worker {
     }
 
     async fn run(mut self, mut actions: Vec<Action>) {
+        if self.resumes {
+            self.resume().await;
+        }
         self.shared.timings.container_added(&self.id, self.service());
         let mut missed = Vec::new();
         loop {
@@ -460,10 +487,12 @@ impl Worker {
                 // The `note` below also stores this on disk, in case the agent restarts before the container has ended.
                 self.shared.board.set_failing(&self.id, self.lifecycle.unhealthy().unwrap_or_default());
                 // It gets no more requests, even if it still listens.
-                self.note(|status| status.readiness = Some(v1::Readiness::default()));
+                let message = if self.lifecycle.is_shutting_down() { SHUTTING_DOWN } else { "" }.to_owned();
+                self.note(|status| status.readiness = Some(v1::Readiness { message, ..Default::default() }));
                 let sender = self.sender.clone();
+                let drain = DRAIN + self.drain_delay();
                 tokio::spawn(async move {
-                    tokio::time::sleep(DRAIN).await;
+                    tokio::time::sleep(drain).await;
                     // If the worker has finished, there is nothing to stop.
                     let _ = sender.send(Event::Drained);
                 });
@@ -527,6 +556,7 @@ impl Worker {
 
     fn report(&self) {
         let (state, message) = match (self.lifecycle.phase(), self.lifecycle.ending()) {
+            (_, Some(Ending::Suspended)) => return self.report_suspension(),
             (_, Some(Ending::Exited(0))) => (ContainerState::Complete, String::new()),
             (_, Some(Ending::Exited(code))) => {
                 let signal = warren_spec::signal_of(*code).map_or(String::new(), |signal| format!(" ({signal})"));

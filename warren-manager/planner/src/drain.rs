@@ -1,14 +1,35 @@
-//! Predicts which containers a drain of a node cannot move, by running the scheduler on a copy of the state.
+//! Predicts which containers leave a node that is drained, or that shuts down.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use warren_manager_state::{
-    Availability, Change, Container, Mode, NewContainer, State, Transaction, clock::Timestamp, ids::NodeId,
+    Availability, Change, Container, ContainerState, Desired, Mode, NewContainer, State, Transaction, clock::Timestamp,
+    ids::NodeId,
 };
 
-use crate::scheduler::Placements;
+use crate::{Standing, plan::Moment, scheduler::Placements, view::ServiceView};
 
-/// Returns the containers of a node for which `schedule` finds no other node, each with the reason.
+/// Whether a node that is shutting down still has containers that are on their way to other nodes.
+pub fn has_moving(state: &State, node: &NodeId, standing: &dyn Fn(&NodeId) -> Standing, moment: Moment) -> bool {
+    let is_moving = |container: &Container| {
+        let Some(service) = state.service(&container.service) else { return false };
+        // A service's containers move in turns, so one that finds no room or fails holds up the others.
+        let is_stuck = state.containers_of(&service.id).any(|other| {
+            let is_successor = other.slot == container.slot && other.creation_order() > container.creation_order();
+            other.status.state == ContainerState::Pending || (is_successor && other.status.state.is_failure())
+        });
+        !is_stuck && ServiceView::new(service, state, standing, moment).moves_for_shutdown(container)
+    };
+    let mut running = state.containers_on(node).filter(|container| !container.status.state.is_terminal());
+    running.any(|container| match container.desired {
+        Desired::Running => is_moving(container),
+        Desired::Draining => true,
+        Desired::Removed => false,
+    })
+}
+
+/// Returns the containers of a node for which `schedule` finds no other node, each with the reason. It runs on a copy of
+/// the state.
 pub fn unmovable<'a>(
     state: &'a State,
     node: &'a NodeId,

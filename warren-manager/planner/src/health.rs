@@ -49,10 +49,12 @@ pub struct Standing {
     pub down_for: Duration,
     /// The cgroup controllers that the node lacks.
     pub absent_controllers: Controllers,
+    /// Whether its agent is reachable, and about to stop all containers.
+    pub is_shutting_down: bool,
 }
 
 impl From<Health> for Standing {
     fn from(health: Health) -> Self {
-        Self { health, down_for: Duration::ZERO, absent_controllers: Controllers::default() }
+        Self { health, down_for: Duration::ZERO, absent_controllers: Controllers::default(), is_shutting_down: false }
     }
 }

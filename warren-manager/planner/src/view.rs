@@ -6,6 +6,7 @@ use warren_manager_state::{
     Availability, Change, Constraint, Container, DRAINING, Desired, Node, SCHEMA_18, Service, State, duration,
     ids::NodeId,
 };
+use warren_proto::v1::MountType;
 
 use super::{
     fencing::{fenced_after, give_up},
@@ -115,6 +116,24 @@ impl<'a> ServiceView<'a> {
     pub(super) fn must_move(&self, container: &Container) -> bool {
         let node = container.node.as_ref().and_then(|node| self.state.node(node));
         node.is_some_and(|node| !is_eligible(node, &container.revision.constraints))
+    }
+
+    /// Whether a container moves because its node is shutting down (ADR 73). It would be replaced anyway once the node
+    /// is down, and its clients would fail until then. One that may have data on the node stays, and resumes there.
+    pub(super) fn moves_for_shutdown(&self, container: &Container) -> bool {
+        let is_shutting_down = |node: &NodeId| (self.standing)(node).is_shutting_down;
+        if !container.node.as_ref().is_some_and(is_shutting_down) || !container.status.serves() {
+            return false;
+        }
+        let spec = &container.revision.spec;
+        let may_have_data = spec.mounts.iter().any(|mount| match mount.r#type() {
+            MountType::Tmpfs => false,
+            MountType::Files => !container.status.written_copies.is_empty(),
+            MountType::Volume | MountType::Bind | MountType::Unspecified => !mount.read_only,
+        });
+        let is_tied_to_node = container.pinned.is_some() || !spec.network_of.is_empty();
+        let waits_for_node = !duration(&self.service.spec.lost_after.unwrap_or_default()).is_zero();
+        !may_have_data && !is_tied_to_node && !waits_for_node && self.is_taken_somewhere()
     }
 
     /// Whether a container is being drained or stopped on a node that is not down.

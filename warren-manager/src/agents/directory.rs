@@ -39,6 +39,8 @@ const PAUSE_PER_INGRESS: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of removed objects to keep, for sessions that have not received the removal yet.
 const TOMBSTONES: usize = 10_000;
+/// TTL of DNS records (`warren_dns`), which may contain the containers' own addresses.
+pub(super) const DNS_TTL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ObjectKey {
@@ -295,6 +297,7 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         allow_from: service.spec.allow_from.clone(),
         networks: service.spec.networks.clone(),
         internal: service.spec.internal,
+        stop_rules: stop_rules(service),
         ..Default::default()
     };
     if service.spec.mode == Mode::Job {
@@ -343,6 +346,21 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),
         ..isolation
     }
+}
+
+fn stop_rules(service: &Service) -> Option<v1::StopRules> {
+    let spec = &service.spec;
+    let is_cached = has_cached_addresses(spec.endpoint_mode(), &spec.ports);
+    let rules = v1::StopRules {
+        depends_on: spec.depends_on.iter().map(|dependency| service.stack.qualify(&dependency.name)).collect(),
+        drain_delay: spec.drain_delay.or(is_cached.then(|| DNS_TTL.into())),
+    };
+    (rules != v1::StopRules::default()).then_some(rules)
+}
+
+/// Whether clients get the containers' own addresses from DNS. Named ports have SRV records, which point to those.
+pub(super) fn has_cached_addresses(mode: v1::EndpointMode, ports: &[v1::Port]) -> bool {
+    mode == v1::EndpointMode::Dnsrr || ports.iter().any(|port| !port.name.is_empty())
 }
 
 fn scaling_duty(service: &Service, phase: v1::ScalingPhase) -> Option<v1::ScalingDuty> {

@@ -157,7 +157,9 @@ impl Heartbeats {
         };
         let down_for = if health == Health::Down { silent.saturating_sub(max_silence) } else { Duration::ZERO };
         let absent_controllers = self.conditions.get(node).map(Conditions::absent_controllers).unwrap_or_default();
-        Standing { health, down_for, absent_controllers }
+        let is_shutting_down =
+            health.is_reachable() && self.conditions.get(node).is_some_and(Conditions::is_shutting_down);
+        Standing { health, down_for, absent_controllers, is_shutting_down }
     }
 
     /// Whether a node that has sent no heartbeat to this leader counts as missing: at once if it was down before,

@@ -1,4 +1,6 @@
-//! Keeps a daemon from living on when it no longer works (ADR 54).
+//! Keeps a daemon from living on when it no longer works (ADR 54), and talks to systemd when it stops.
+
+mod stopping;
 
 use std::{
     env, io,
@@ -11,6 +13,8 @@ use std::{
 
 use futures::FutureExt as _;
 use sd_notify::NotifyState;
+
+pub use stopping::{is_machine_stopping, without_stop_timeout};
 
 /// The path of this program, if it is a daemon. It is read at the start: an upgrade may replace the file.
 static DAEMON: OnceLock<PathBuf> = OnceLock::new();

@@ -62,6 +62,12 @@ pub struct Tables {
     /// Ids of the containers that are ready, but not listed as healthy because their node is silent.
     #[serde(default)]
     pub ejected: BTreeSet<String>,
+    /// The `stop_rules` of the services, by id. Earlier agents could not read an entry with that field.
+    #[serde(default)]
+    pub stop_rules: BTreeMap<String, v1::StopRules>,
+    /// Whether this node has stopped answering pings, so that the others eject its endpoints.
+    #[serde(skip)]
+    pub has_fallen_silent: bool,
     /// The latest update that was applied.
     #[serde(skip)]
     pub version: Version,
@@ -111,11 +117,13 @@ impl Tables {
     pub fn apply(&mut self, update: v1::NetworkUpdate) {
         if update.complete {
             self.services.clear();
+            self.stop_rules.clear();
             self.nodes.clear();
             self.ingresses.clear();
         }
         for id in &update.removed_services {
             self.services.remove(id);
+            self.stop_rules.remove(id);
         }
         for id in &update.removed_nodes {
             self.nodes.remove(id);
@@ -125,6 +133,10 @@ impl Tables {
         }
         self.ingresses.extend(update.ingresses.into_iter().map(|entry| (entry.id.clone(), entry)));
         let services = update.services.into_iter().map(|mut entry| {
+            match entry.stop_rules.take() {
+                Some(rules) => self.stop_rules.insert(entry.id.clone(), rules),
+                None => self.stop_rules.remove(&entry.id),
+            };
             entry.endpoints.append(&mut entry.standby);
             let is_host_address = |address: &String| address.parse().is_ok_and(is_host_address);
             entry.endpoints.iter_mut().for_each(|endpoint| endpoint.addresses.retain(is_host_address));
@@ -132,6 +144,17 @@ impl Tables {
         });
         self.services.extend(services);
         self.nodes.extend(update.nodes.into_iter().map(|entry| (entry.id.clone(), entry)));
+    }
+
+    /// Returns the services that have stop rules, by their qualified names.
+    pub fn stop_rules_by_name(&self) -> impl Iterator<Item = (&str, &v1::StopRules)> {
+        self.stop_rules.iter().filter_map(|(id, rules)| Some((self.services.get(id)?.name.as_str(), rules)))
+    }
+
+    /// Returns the stop rules of the service with this qualified name.
+    #[must_use]
+    pub fn stop_rules_of(&self, service: &str) -> Option<&v1::StopRules> {
+        self.stop_rules_by_name().find_map(|(name, rules)| (name == service).then_some(rules))
     }
 
     /// Sets which endpoints can be sent requests, by container. Returns whether that changes anything.

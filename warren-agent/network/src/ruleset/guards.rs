@@ -55,6 +55,11 @@ pub(super) fn render(addressing: &Addressing, rules: &Rules, overlay: Option<&st
     .concat()
 }
 
+/// Renders a chain that drops the pings of other nodes.
+pub(super) fn silence(overlay: &str) -> String {
+    base_chain("silence", "input priority filter", vec![format!("icmp type echo-request iifname \"{overlay}\" drop")])
+}
+
 impl Guards<'_> {
     fn own_links(&self) -> impl Iterator<Item = &String> {
         [&self.containers].into_iter().chain(&self.overlay)

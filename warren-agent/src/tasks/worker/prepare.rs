@@ -60,9 +60,9 @@ impl Worker {
         runtime::snapshot_key(&self.id, self.assignment.as_ref().map_or("", |assignment| &assignment.root_id))
     }
 
-    /// Whether the node has restarted the container while no manager answered.
-    fn has_restarted_alone(&self) -> bool {
-        self.shared.board.get(&self.id).is_some_and(|status| status.restarts > 0)
+    /// Whether the node starts the same container again: after a shutdown, or while no manager answers.
+    fn starts_again(&self) -> bool {
+        self.resumes || self.shared.board.get(&self.id).is_some_and(|status| status.restarts > 0)
     }
 
     pub(super) async fn prepare(&mut self) -> Result<(), Ending> {
@@ -101,7 +101,7 @@ impl Worker {
             rootfs.fill(&spec, &volumes).await.map_err(failed)?;
             let configs = self.shared.secrets.copies(&self.stack(), &spec, |mount| rootfs.owner(mount));
             let configs = configs.map_err(|error| Ending::Failed(error.to_string()))?;
-            rootfs.copy_in(configs, is_restart || self.has_restarted_alone()).await.map_err(failed)?;
+            rootfs.copy_in(configs, is_restart || self.starts_again()).await.map_err(failed)?;
             let secrets = self.shared.secrets.write(&self.id, &self.stack(), &spec, |mount| rootfs.owner(mount));
             let secrets = secrets.map_err(|error| Ending::Failed(error.to_string()))?;
             let env = self.shared.secrets.write_env(&self.id, &self.stack(), &spec, rootfs.user());
@@ -167,7 +167,7 @@ impl Worker {
             name,
             digest: Some(spec.image_digest.clone()).filter(|digest| !digest.is_empty()),
             policy: spec.pull_policy(),
-            is_restart: self.has_restarted_alone(),
+            is_restart: self.starts_again(),
         };
         let mut last_report = Instant::now();
         let watch = |come: u64, all: u64| {

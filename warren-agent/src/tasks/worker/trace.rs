@@ -47,7 +47,7 @@ impl Worker {
             _ if self.lifecycle.unhealthy().is_some() => "it was stopped as unhealthy".to_owned(),
             Ending::Rejected(why) | Ending::Failed(why) => v1::ExecFailed::without_arguments(why.clone()),
             Ending::Exited(code) | Ending::Stopped(code) => format!("exited with code {code}"),
-            Ending::Cancelled => return,
+            Ending::Cancelled | Ending::Suspended => return,
         };
         starting
             .in_scope(|| tracing::error!(container = self.id, service = self.service(), why, "a container has failed"));
@@ -68,7 +68,7 @@ pub(super) fn end_trace(starting: &Mutex<Option<Span>>) {
 
 fn error_type(ending: &Ending) -> Option<&'static str> {
     match ending {
-        Ending::Exited(0) | Ending::Stopped(_) | Ending::Cancelled => None,
+        Ending::Exited(0) | Ending::Stopped(_) | Ending::Cancelled | Ending::Suspended => None,
         Ending::Exited(_) => Some("exited"),
         Ending::Rejected(_) => Some("rejected"),
         Ending::Failed(_) => Some("failed"),

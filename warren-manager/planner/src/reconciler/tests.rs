@@ -1,6 +1,7 @@
 mod deployments;
 mod docker_defaults;
 mod rig;
+mod shutdown;
 mod spread;
 mod strategies;
 mod updates;

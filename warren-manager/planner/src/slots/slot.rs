@@ -129,7 +129,8 @@ impl<'a> Slot<'a> {
             view.give_up_if_lost(plan, container);
         }
         let running: Vec<_> = self.live().filter(|container| !view.is_lost(container)).collect();
-        let mut current = running.iter().filter(|it| it.revision.number == self.target && !view.must_move(it));
+        let may_stay = |container: &Container| !view.must_move(container) && !view.moves_for_shutdown(container);
+        let mut current = running.iter().filter(|it| it.revision.number == self.target && may_stay(it));
         // If there are several, for example because a drained node is active again, the one that serves is kept.
         let stays = current.clone().find(|container| view.serves(container)).or_else(|| current.next_back());
         let progress = match stays {

@@ -6,7 +6,10 @@ use tokio::time::Instant;
 use warren_proto::v1;
 
 use super::occupancy::Occupancy;
-use crate::state::{Container, Desired, State, duration};
+use crate::{
+    agents::directory::{DNS_TTL, has_cached_addresses},
+    state::{Container, Desired, State, duration},
+};
 
 /// Time for what the kernel cannot follow: datagrams, multiplexed requests, and the rest of a response.
 pub(super) const IN_FLIGHT: Duration = Duration::from_secs(1);
@@ -16,8 +19,6 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time in which the last connection arrives at the container, and shows in a report.
 const TRANSIT: Duration = Duration::from_millis(250);
-/// TTL of DNS records (`warren_dns`), which may contain the containers' own addresses.
-const DNS_TTL: Duration = Duration::from_secs(5);
 
 /// The rule by which a drain ends.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +45,7 @@ impl Grace {
             return Self::Fixed(Duration::ZERO);
         }
         let ports = &container.revision.ports;
-        // Named ports have SRV records, which point to single containers.
-        let is_cached = spec.is_some_and(|spec| spec.endpoint_mode() == v1::EndpointMode::Dnsrr)
-            || ports.iter().any(|port| !port.name.is_empty());
+        let is_cached = has_cached_addresses(spec.map(|spec| spec.endpoint_mode()).unwrap_or_default(), ports);
         let cached_for = if is_cached { DNS_TTL } else { Duration::ZERO };
         let node = container.node.as_ref().and_then(|node| state.node(node));
         if !node.is_some_and(|node| node.description.probes.lifecycle) {

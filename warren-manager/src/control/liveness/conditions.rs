@@ -25,13 +25,14 @@ const MAX_PATHS: usize = 512;
 
 const CLOCK_SKEWED: &str = "clock_skewed";
 const REPORTS_REFUSED: &str = "reports_refused";
+const SHUTTING_DOWN: &str = "shutting_down";
 /// Shown only while backups are on.
 pub(crate) const RESTIC_MISSING: &str = "restic_missing";
 /// How long `reports_refused` is shown after the last rejected report.
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 19] = [
+pub const CONDITIONS: [&str; 20] = [
     "clock_skewed",
     "containerd_unavailable",
     Controller::Cpu.condition(),
@@ -50,6 +51,7 @@ pub const CONDITIONS: [&str; 19] = [
     "probes_absent",
     "reports_refused",
     RESTIC_MISSING,
+    SHUTTING_DOWN,
     "wake_unavailable",
 ];
 
@@ -170,6 +172,10 @@ impl Conditions {
 
     pub(super) fn blocks(&self) -> bool {
         self.reported.values().any(|condition| condition.blocks)
+    }
+
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.reported.contains_key(SHUTTING_DOWN)
     }
 
     pub(super) fn absent_controllers(&self) -> Controllers {

@@ -1,0 +1,27 @@
+//! `warren-agent shutdown`: an orderly shutdown for a node whose agent does not run.
+
+use anyhow::{Context as _, ensure};
+
+use super::AgentArguments;
+use crate::{agent, membership, node, runtime};
+
+pub(super) async fn run(arguments: &AgentArguments) -> anyhow::Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), agent::Error::NotRoot);
+    let options = arguments.options();
+    if membership::known_id(&options.data_dir).is_none() {
+        println!("no agent has run with the data directory {}", options.data_dir.display());
+        return Ok(());
+    }
+    drop(node::lock(&options.data_dir).await.context("stop the agent first")?);
+
+    // Under systemd, the agent has usually stopped them already.
+    let containerd = runtime::connect(&options.containerd_socket, &options.containerd_namespace).await?;
+    if containerd.containers().await?.iter().all(|container| container.task.is_none()) {
+        println!("no container runs");
+        return Ok(());
+    }
+    let signals = arguments.telemetry.start(&agent::identity(&options.data_dir))?;
+    let outcome = agent::shut_down(options).await;
+    signals.shutdown().await;
+    Ok(outcome?)
+}
