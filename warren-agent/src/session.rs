@@ -123,8 +123,10 @@ const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
 const QUIET: Duration = Duration::from_millis(2);
 /// Maximum size of a message from a manager, in bytes. A complete set of assignments is one message.
 const MAX_MESSAGE: usize = 256 << 20;
-/// Timeout for a manager's welcome message.
-const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout from connecting until a manager's welcome message.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(20);
+/// A shorter session counts as a failed attempt, so that a manager that ends each one is not asked again at once.
+const MIN_SESSION: Duration = Duration::from_secs(1);
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
@@ -204,8 +206,14 @@ pub async fn run(
                 let Some(opened) = shutdown.run_until_cancelled(opened).await else { return };
                 match opened {
                     Ok(opened) => {
-                        let ran = session.run(opened, &mut supervisor, &mut backoff);
+                        let began = Instant::now();
+                        let ran = session.run(opened, &mut supervisor);
                         let Some(ended) = shutdown.run_until_cancelled(ran).await else { return };
+                        if began.elapsed() >= MIN_SESSION
+                            || matches!(ended, Ended::Moves | Ended::Changed | Ended::Left)
+                        {
+                            backoff = BACKOFF;
+                        }
                         alone_since = Some(Instant::now());
                         ended
                     }
@@ -259,19 +267,24 @@ struct Opened {
 }
 
 impl Session<'_> {
-    async fn run(&self, opened: Opened, supervisor: &mut Supervisor, backoff: &mut Backoff) -> Ended {
-        match self.try_run(opened, supervisor, backoff).await {
+    async fn run(&self, opened: Opened, supervisor: &mut Supervisor) -> Ended {
+        match self.try_run(opened, supervisor).await {
             Ok(never) => match never {},
             Err(ended) => ended,
         }
     }
 
-    /// Registers the node and opens a session with the manager.
+    /// Connects to the manager, and opens a session.
     async fn open(&self) -> Result<Opened, Ended> {
         let channel = self.manager.dialer.connect().await.map_err(|why| match self.manager.is_local {
             true => Ended::Alone(why),
             false => Ended::Connect { manager: self.manager.dialer.to_string(), why },
         })?;
+        tokio::time::timeout(WELCOME_TIMEOUT, self.greet(channel)).await.unwrap_or(Err(Ended::NoWelcome))
+    }
+
+    /// Registers the node, says hello, and waits for the welcome.
+    async fn greet(&self, channel: Channel) -> Result<Opened, Ended> {
         let whereabouts = self.options.registration.whereabouts();
         let addressing = self.options.registration.send(channel.clone(), &self.options.node_id, &whereabouts).await?;
         self.options.directory.set_addressing(addressing);
@@ -296,24 +309,17 @@ impl Session<'_> {
         let mut dispatcher = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let incoming = dispatcher.session(ReceiverStream::new(outgoing)).await?;
         let mut incoming = incoming.into_inner();
-        let welcome =
-            tokio::time::timeout(WELCOME_TIMEOUT, welcome(&mut incoming)).await.unwrap_or(Err(Ended::NoWelcome))?;
+        let welcome = welcome(&mut incoming).await?;
         Ok(Opened { sender, incoming, channel, whereabouts, dispatcher, welcome })
     }
 
-    async fn try_run(
-        &self,
-        opened: Opened,
-        supervisor: &mut Supervisor,
-        backoff: &mut Backoff,
-    ) -> Result<std::convert::Infallible, Ended> {
+    async fn try_run(&self, opened: Opened, supervisor: &mut Supervisor) -> Result<std::convert::Infallible, Ended> {
         let Opened { sender, mut incoming, channel, whereabouts, dispatcher, welcome } = opened;
         let mut period = positive(welcome.heartbeat_period, DEFAULT_PERIOD);
         let mut snapshots = SnapshotSchedule::new(self.options.telemetry_interval, period);
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
-        *backoff = BACKOFF;
         tracing::info!(manager = %self.manager.dialer, "connected to the manager");
         self.options.directory.catch_up(self.number);
         self.board.resend();

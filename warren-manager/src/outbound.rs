@@ -7,11 +7,15 @@ use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
 use crate::clock::Timestamp;
 
+/// Timeout of looking up a host, connecting and TLS together. Each of the host's addresses gets a share of it.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Begins a client for a URL. It uses the proxy in `HTTPS_PROXY`, except for loopback and the hosts in `NO_PROXY`.
 pub(crate) fn builder(url: &str) -> ClientBuilder {
     // Fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = ClientBuilder::new().redirect(redirect::Policy::none());
+    let builder = builder.dns_resolver(warren_lookup::Resolver).connect_timeout(CONNECT_TIMEOUT);
     if is_loopback(url) { builder.no_proxy() } else { builder }
 }
 

@@ -89,7 +89,10 @@ impl Transport for Peers {
 
     fn is_refused<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            TcpStream::connect(address).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+            let Ok(addresses) = warren_lookup::host_and_port(address).await else { return false };
+            TcpStream::connect(&addresses[..])
+                .await
+                .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
         })
     }
 }

@@ -131,12 +131,14 @@ impl Directory {
     /// Resolves the managers' addresses and stores them in the tables.
     pub async fn set_managers(self, managers: Vec<v1::Manager>) {
         /// Timeout of a lookup.
-        const MAX_WAIT: Duration = Duration::from_secs(5);
+        const MAX_WAIT: Duration = Duration::from_secs(30);
         let mut addresses = BTreeSet::new();
         for manager in managers.iter().map(|manager| &manager.address) {
-            let found = tokio::time::timeout(MAX_WAIT, tokio::net::lookup_host(manager)).await;
+            let found = tokio::time::timeout(MAX_WAIT, warren_lookup::host_and_port(manager)).await;
             match found.unwrap_or_else(|late| Err(late.into())) {
-                Ok(found) => addresses.extend(found.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()))),
+                Ok(found) => {
+                    addresses.extend(found.into_iter().map(|at| SocketAddr::new(at.ip().to_canonical(), at.port())))
+                }
                 Err(error) => {
                     tracing::debug!(manager, %error, "the address of a manager could not be resolved");
                     // Keep the known addresses: the nftables rules that block containers' access to the managers are

@@ -12,13 +12,14 @@ use std::{
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tonic::transport::Channel;
+use warren_backoff::Backoff;
 use warren_pki::{Asked, Credentials, Dialer, Request};
 use warren_proto::v1::{self, cluster_client::ClusterClient};
 
 use super::{Admission, Error, load, note_registered, read_managers, write_managers};
 
-/// Interval between attempts to confirm the node's trust bundle to the cluster.
-const CONFIRM_AGAIN: Duration = Duration::from_millis(500);
+/// Delays between attempts to confirm the node's trust bundle to the cluster.
+const CONFIRM_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Stands for the socket of this machine's manager among addresses, which all have a port.
 const SOCKET: &str = "socket";
@@ -182,6 +183,7 @@ impl Managers {
     /// Confirms to the cluster that the node uses the trust bundle with this digest. Stops when the cluster wants
     /// another one.
     async fn confirm(self, digest: String) {
+        let mut backoff = CONFIRM_BACKOFF;
         while self.authorities.borrow().as_ref() == Some(&digest) {
             if self.credentials().is_some_and(|credentials| credentials.digest() == digest) {
                 let reported = async {
@@ -196,7 +198,7 @@ impl Managers {
                 let Err(why) = reported.await else { return };
                 tracing::debug!(why, "the cluster has not yet been told which CA certificates this node trusts");
             }
-            tokio::time::sleep(CONFIRM_AGAIN).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::{
     path::Path,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::{
 
 /// Longest delay that a server can ask for, in seconds: a year.
 const LONGEST_RETRY_AFTER: u64 = 365 * 24 * 3600;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time until which the server asked to wait, in its last refusal.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +71,7 @@ impl Client {
             None => trust.and_system(),
         };
         let http = builder(directory).https_only(true).tls_backend_preconfigured(trust.client().with_no_client_auth());
-        Ok(Self { http: http.build().map_err(other)?, environment, retry_after })
+        Ok(Self { http: http.timeout(REQUEST_TIMEOUT).build().map_err(other)?, environment, retry_after })
     }
 }
 

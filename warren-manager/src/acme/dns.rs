@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 use crate::outbound;
 
 /// Timeout of a request to the hook. Services of DNS providers can be slow.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until the records can be resolved. After that, the ACME server decides.
 const VISIBLE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_secs(2);
@@ -128,18 +128,20 @@ impl DnsHook {
 
     /// Whether a record can be resolved.
     async fn resolves(&self, name: &str, value: &str) -> bool {
-        let server = self.resolver.or_else(|| first_server(&std::fs::read_to_string(RESOLV_CONF).ok()?));
-        let Some(server) = server else { return false };
-        let texts = timeout(QUERY_TIMEOUT, texts(server, name)).await;
-        texts.is_ok_and(|texts| texts.is_ok_and(|texts| texts.iter().any(|text| text == value.as_bytes())))
+        let of_system = || servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
+        for server in self.resolver.map_or_else(of_system, |server| vec![server]) {
+            if let Ok(Ok(texts)) = timeout(QUERY_TIMEOUT, texts(server, name)).await {
+                return texts.iter().any(|text| text == value.as_bytes());
+            }
+        }
+        false
     }
 }
 
-/// Returns the first DNS server in the text of a `resolv.conf`.
-fn first_server(text: &str) -> Option<SocketAddr> {
-    let mut servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
-    let address = servers.find_map(|rest| rest.trim().parse::<IpAddr>().ok())?;
-    Some(SocketAddr::new(address, DNS_PORT))
+/// Returns the DNS servers in the text of a `resolv.conf`.
+fn servers(text: &str) -> Vec<SocketAddr> {
+    let lines = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
+    lines.filter_map(|rest| Some(SocketAddr::new(rest.trim().parse().ok()?, DNS_PORT))).collect()
 }
 
 /// Queries the TXT records of a name.
@@ -250,9 +252,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_dns_server_is_found() {
-        let text = "# nameserver 192.0.2.1\nsearch example\nnameserver fe80::1%eth0\nnameserver\t192.0.2.2\n";
-        assert_eq!(first_server(text), Some(SocketAddr::from(([192, 0, 2, 2], 53))));
-        assert_eq!(first_server("search example\n"), None);
+    fn all_usable_dns_servers_are_found() {
+        let text = "# nameserver 192.0.2.1\nsearch example\nnameserver fe80::1%eth0\nnameserver\t192.0.2.2\nnameserver 192.0.2.3";
+        assert_eq!(servers(text), [2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 53))));
+        assert_eq!(servers("search example\n"), []);
     }
 }

@@ -30,7 +30,7 @@ const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
 /// Maximum number of orders in a row that fail with [`BAD_NONCE`]. instant-acme tries each request three times.
 const ORDERS: usize = 3;
-/// Timeout for obtaining one certificate, all requests included.
+/// Timeout for obtaining one certificate, all requests to the server included.
 const LONGEST: Duration = Duration::from_secs(300);
 
 /// Checks that the server offers a profile.
@@ -65,8 +65,11 @@ impl Issuer {
         records: &mut Records,
     ) -> Result<(), Failure> {
         let (began, mut orders) = (Instant::now(), 1);
+        // The hook is called for one host after the other, and has a timeout of its own.
+        let hook_calls = if options.dns_hook.is_some() { hosts.len() as u32 } else { 0 };
+        let time_limit = LONGEST + super::dns::REQUEST_TIMEOUT * hook_calls;
         let issued = loop {
-            let issued = timeout(LONGEST, self.issue(options, managed, hosts, records)).await;
+            let issued = timeout(time_limit, self.issue(options, managed, hosts, records)).await;
             // The next order may need the same records, which the hook must not create twice.
             if let Some(hook) = &options.dns_hook {
                 *records = hook.clean_up(records.clone()).await;

@@ -117,8 +117,11 @@ async fn beat(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while lists.changed().await.is_ok() {
         ticks.tick().await;
-        if notifications.store.read().await.is_ok() && notifications.deliver(notifier, &[], 0).await.is_err() {
-            ticks.reset_after(interval / 4);
+        if notifications.store.read().await.is_ok()
+            && let Err(undelivered) = notifications.deliver(notifier, &[], 0).await
+        {
+            // A receiver that asks for a pause gets no more heartbeats than usual.
+            ticks.reset_after(undelivered.retry_after.clamp(interval / 4, interval));
         }
     }
 }

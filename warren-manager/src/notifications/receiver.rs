@@ -75,6 +75,8 @@ async fn request(url: &str, trust: Trust, payload: Option<HttpPayload>) -> reqwe
     let client = client
         .tls_backend_preconfigured(trust.client().with_no_client_auth())
         .user_agent(concat!("warren/", env!("CARGO_PKG_VERSION")))
+        // Without this, a dead first address would take all the time.
+        .connect_timeout(TIMEOUT)
         .timeout(TIMEOUT)
         .build()?;
     let Some(HttpPayload { headers, body }) = payload else { return client.get(url).send().await };

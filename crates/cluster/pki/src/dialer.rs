@@ -1,18 +1,19 @@
 //! Connections to managers.
 
-use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
-    net::{TcpStream, UnixStream},
-    time::error::Elapsed,
+    net::UnixStream,
+    time::{error::Elapsed, timeout},
 };
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::{Credentials, Error, Token, tls};
 
+/// Timeout of connecting and TLS. The lookup of the name is not part of it: that has the timeouts of `resolv.conf`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// TCP user timeout: how long sent data may stay unacknowledged before the connection fails. With a heartbeat every two
 /// seconds, an agent notices the loss of its manager's machine in half the time after which a silent node is marked
@@ -63,11 +64,7 @@ fn endpoint(authority: &str) -> Result<Endpoint, Error> {
     // The scheme does not matter: the connector adds TLS where needed.
     let endpoint =
         Endpoint::from_shared(format!("http://{authority}")).map_err(|_| Error::Address(authority.to_owned()))?;
-    Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(GIVE_UP)
-        .keep_alive_while_idle(true))
+    Ok(endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(GIVE_UP).keep_alive_while_idle(true))
 }
 
 impl Dialer {
@@ -133,16 +130,23 @@ trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Io for T {}
 
 async fn open(to: To) -> io::Result<Box<dyn Io>> {
-    let (address, caller) = match to {
-        To::Socket(path) => return Ok(Box::new(UnixStream::connect(path).await?)),
-        To::Tls(address, caller) => (address, caller),
-    };
+    match to {
+        To::Socket(path) => Ok(Box::new(UnixStream::connect(path).await?)),
+        To::Tls(address, caller) => {
+            let addresses = warren_lookup::host_and_port(&address).await?;
+            let opened = timeout(CONNECT_TIMEOUT, open_tls(&addresses, caller)).await;
+            opened.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))?
+        }
+    }
+}
+
+async fn open_tls(addresses: &[SocketAddr], caller: As) -> io::Result<Box<dyn Io>> {
     let config = match caller {
         // Read on every connection, because they may have been replaced.
         As::Known(credentials) => credentials.client(),
         As::Newcomer(config) => config,
     };
-    let stream = TcpStream::connect(&address).await?;
+    let stream = warren_lookup::connect(addresses).await?;
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
     rustix::net::sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT.as_millis() as u32)?;

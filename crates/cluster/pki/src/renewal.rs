@@ -8,6 +8,7 @@ use std::{
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::sync::watch;
+use warren_backoff::Backoff;
 
 use crate::{Credentials, Error, Request};
 
@@ -18,6 +19,10 @@ const TO: u32 = 80;
 /// Longest and shortest wait after a failed renewal. The wait shrinks as expiry approaches.
 const RETRY: Duration = Duration::from_secs(600);
 const SOONEST_RETRY: Duration = Duration::from_secs(1);
+/// Retries while a rotation of the CA waits for this member.
+const ROTATION_BACKOFF: Backoff = Backoff::new(SOONEST_RETRY, Duration::from_secs(10));
+/// A manager may keep its connection alive, and still not answer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the system clock is checked, because it may be set meanwhile, and minimum time between renewals,
 /// in case the clocks of both machines differ widely.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -71,10 +76,11 @@ pub async fn keep_valid(
             () = comes => {}
             Ok(_) = wanted.wait_for(needs_other_authorities) => {}
         }
+        let mut backoff = ROTATION_BACKOFF;
         while let Err(why) = renew(&credentials, directory, &ask).await {
             let left = credentials.validity().1.duration_since(SystemTime::now()).unwrap_or_default();
             tracing::warn!(why, left_s = left.as_secs(), "the certificate could not be renewed; trying again");
-            let retry_delay = if needs_other_authorities(&wanted.borrow()) { SOONEST_RETRY } else { RETRY };
+            let retry_delay = if needs_other_authorities(&wanted.borrow()) { backoff.next_delay() } else { RETRY };
             tokio::time::sleep(retry_delay.min(left / 10).max(SOONEST_RETRY)).await;
         }
         pause = PAUSE;
@@ -93,6 +99,7 @@ async fn renew(
 ) -> Result<(), String> {
     let words = |error: Error| error.to_string();
     let request = Request::new().map_err(words)?;
-    let (certificate, authorities) = ask(request.pem().to_owned()).await?;
+    let answer = tokio::time::timeout(REQUEST_TIMEOUT, ask(request.pem().to_owned())).await;
+    let (certificate, authorities) = answer.map_err(|_| "the manager does not answer")??;
     credentials.replace(directory, &request.key_pem(), &certificate, &authorities).map_err(words)
 }

@@ -26,9 +26,11 @@ use warren_certificate::{Trust, root_cause};
 use crate::{Credentials, retry};
 use auth::{Grant, Grants};
 
-/// Timeouts for connecting to a registry, and for each read. A pull-through cache sends nothing until it has the whole
-/// blob.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of looking up a registry, connecting and TLS together, as in containerd. It leaves time for dead name servers.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one address may stay silent, while connecting or with unacknowledged data.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of each read. A pull-through cache sends nothing until it has the whole blob.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum size of a manifest; the distribution specification asks registries to support at least 4 MiB.
 pub(crate) const MAX_MANIFEST: usize = 4 << 20;
@@ -133,7 +135,7 @@ impl Client {
                 .read_timeout(READ_TIMEOUT)
                 // An idle connection dies unnoticed when this machine gets another address.
                 .pool_idle_timeout(Duration::from_secs(2))
-                .tcp_user_timeout(Duration::from_secs(10))
+                .tcp_user_timeout(SILENCE_TIMEOUT)
                 .redirect(reqwest::redirect::Policy::none())
                 .user_agent(concat!("warren/", env!("CARGO_PKG_VERSION")))
                 .dns_resolver(Arc::clone(&resolver))
@@ -256,8 +258,8 @@ impl Client {
         let host = url.host_str().unwrap_or_default();
         // The resolver lets a proxy's name lead to this machine, which a URL with that name must not.
         if self.resolver.proxies.contains(host) && !self.resolver.is_registry(host) {
-            let mut found = tokio::net::lookup_host((host, 0)).await.into_iter().flatten();
-            if found.any(|found| is_local_address(found.ip())) {
+            let mut found = warren_lookup::host(host).await.into_iter().flatten();
+            if found.any(is_local_address) {
                 return Err(not_followed(url, LOCAL));
             }
         }
@@ -462,7 +464,7 @@ impl Resolve for Resolver {
         let host = name.as_str().to_owned();
         let is_own = self.is_registry(&host) || self.proxies.contains(&host);
         Box::pin(async move {
-            let found = tokio::net::lookup_host((host.as_str(), 0)).await?;
+            let found = warren_lookup::host(&host).await?.into_iter().map(|address| SocketAddr::new(address, 0));
             let found: Vec<SocketAddr> = found.filter(|found| is_own || !is_local_address(found.ip())).collect();
             if found.is_empty() {
                 return Err("the host has only loopback or link-local addresses: not followed".into());

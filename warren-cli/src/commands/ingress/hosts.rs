@@ -22,7 +22,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Host {
     /// `*` for all hosts.
     host: String,
-    /// As this machine resolves the host. `None` for all hosts and wildcards, which have no single DNS record.
+    /// As this machine resolves the host. `None` for all hosts and wildcards, which have no single DNS record, and
+    /// if DNS does not answer in time.
     resolves_to: Option<Vec<Address>>,
     certificate: CertificateState,
     services: Vec<Backend>,
@@ -158,8 +159,8 @@ async fn resolve(host: &str, nodes: &[v1::Node]) -> Option<Vec<Address>> {
     if host.is_empty() || host.starts_with("*.") {
         return None;
     }
-    let found = tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
-    let addresses: BTreeSet<_> = found.ok().and_then(Result::ok).into_iter().flatten().map(|it| it.ip()).collect();
+    let found = tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host((host, 0))).await.ok()?;
+    let addresses: BTreeSet<_> = found.into_iter().flatten().map(|it| it.ip()).collect();
     Some(addresses.into_iter().map(|address| Address::new(address, nodes)).collect())
 }
 

@@ -323,6 +323,7 @@ fn http_client(settings: &Settings) -> Result<reqwest::Client, InvalidEndpoint> 
     let client = reqwest::Client::builder()
         .user_agent(USER_AGENT)
         .redirect(reqwest::redirect::Policy::none())
+        .dns_resolver(warren_lookup::Resolver)
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(settings.timeout);
     let tls = trust(settings)?.client();

@@ -1,6 +1,9 @@
 //! Exports what containers have written. It has no queue: the lines wait in their files.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    ops::Range,
+    time::{Duration, SystemTime},
+};
 
 use futures::future::BoxFuture;
 use opentelemetry_proto::tonic::{
@@ -24,6 +27,12 @@ use crate::{
     stacks::attribute,
     workloads::{WorkloadName, split_image},
 };
+
+/// Number of requests among which a batch is divided at most, after failures.
+const MAX_PARTS: usize = 16;
+
+/// A line, with the time at which it was written.
+type Line = (SystemTime, LogLine);
 
 /// Lines of one container.
 #[derive(Debug)]
@@ -59,33 +68,52 @@ impl LineExporter {
 
     /// Sends lines until the collector takes or refuses them. Returns how many it has refused.
     pub fn export<'a>(&'a self, batch: &'a [ContainerLines]) -> BoxFuture<'a, u64> {
-        let all = batch.iter().map(|container| container.lines.len() as u64).sum();
-        let mut backoff = backoff_up_to(MAX_DELAY);
         Box::pin(async move {
-            loop {
-                let resource_logs = batch.iter().map(|container| self.encode(container)).collect();
-                let error = match self.client.export(ExportLogsServiceRequest { resource_logs }).await {
-                    Ok(ExportLogsServiceResponse { partial_success }) => {
-                        let partial = partial_success.unwrap_or_default();
-                        LOGS.count(Ok(()));
-                        LOGS.log_partial_success(Some((partial.rejected_log_records, partial.error_message)));
-                        return u64::try_from(partial.rejected_log_records).unwrap_or(0).min(all);
+            let all: usize = batch.iter().map(|container| container.lines.len()).sum();
+            let mut backoff = backoff_up_to(MAX_DELAY);
+            let (mut sent, mut refused, mut per_request) = (0, 0, all);
+            while sent < all {
+                let part = sent..all.min(sent + per_request);
+                match self.send(batch, part.clone()).await {
+                    Ok(rejected) => {
+                        refused += rejected;
+                        sent = part.end;
                     }
-                    Err(error) => error,
-                };
-                LOGS.count(Err(&error));
-                let requested = match error.retry {
-                    Retry::After(requested) => requested,
-                    // OTLP would drop them, but they can wait in their files for a new token.
-                    Retry::Never if error.is_misconfigured => Duration::ZERO,
-                    Retry::Never => return all,
-                };
-                tokio::time::sleep(next_delay(&mut backoff, requested, rand::random())).await;
+                    Err(requested) => {
+                        // On a slow link, a request of this size may never get through in time.
+                        per_request = (per_request / 2).max(all.div_ceil(MAX_PARTS));
+                        tokio::time::sleep(next_delay(&mut backoff, requested, rand::random())).await;
+                    }
+                }
             }
+            refused
         })
     }
 
-    fn encode(&self, container: &ContainerLines) -> ResourceLogs {
+    /// Sends a part of a batch's lines once. Returns how many the collector has refused for good, or as an error how
+    /// long it asks to wait.
+    async fn send(&self, batch: &[ContainerLines], part: Range<usize>) -> Result<u64, Duration> {
+        let count = part.len() as u64;
+        let resource_logs = slices(batch, part).map(|(container, lines)| self.encode(container, lines)).collect();
+        let error = match self.client.export(ExportLogsServiceRequest { resource_logs }).await {
+            Ok(ExportLogsServiceResponse { partial_success }) => {
+                let partial = partial_success.unwrap_or_default();
+                LOGS.count(Ok(()));
+                LOGS.log_partial_success(Some((partial.rejected_log_records, partial.error_message)));
+                return Ok(u64::try_from(partial.rejected_log_records).unwrap_or(0).min(count));
+            }
+            Err(error) => error,
+        };
+        LOGS.count(Err(&error));
+        match error.retry {
+            Retry::After(requested) => Err(requested),
+            // OTLP would drop them, but they can wait in their files for a new token.
+            Retry::Never if error.is_misconfigured => Err(Duration::ZERO),
+            Retry::Never => Ok(count),
+        }
+    }
+
+    fn encode(&self, container: &ContainerLines, lines: &[Line]) -> ResourceLogs {
         let workload = WorkloadName::parse(&container.service);
         let (image, tag) = split_image(&container.image);
         let mut attributes = resources::of_workload(&self.node, workload, None);
@@ -105,7 +133,7 @@ impl LineExporter {
         }
 
         let now = nanos(SystemTime::now());
-        let records = container.lines.iter().map(|(written, line)| LogRecord {
+        let records = lines.iter().map(|(written, line)| LogRecord {
             time_unix_nano: nanos(*written),
             observed_time_unix_nano: now,
             body: Some(text(&line.text)),
@@ -121,7 +149,40 @@ impl LineExporter {
     }
 }
 
+/// Returns what each container has of these positions among all lines of a batch.
+fn slices(batch: &[ContainerLines], part: Range<usize>) -> impl Iterator<Item = (&ContainerLines, &[Line])> {
+    let mut first = 0;
+    batch.iter().filter_map(move |container| {
+        let own = |position: usize| position.saturating_sub(first).min(container.lines.len());
+        let lines = &container.lines[own(part.start)..own(part.end)];
+        first += container.lines.len();
+        (!lines.is_empty()).then_some((container, lines))
+    })
+}
+
 /// A collector refuses a whole request for one string that is not UTF-8.
 fn text(bytes: &[u8]) -> AnyValue {
     AnyValue { value: Some(Value::StringValue(String::from_utf8_lossy(bytes).into_owned())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_a_batch_may_span_containers() {
+        let container = |id: &str, lines: usize| ContainerLines {
+            id: id.to_owned(),
+            service: String::new(),
+            slot: 0,
+            image: String::new(),
+            lines: vec![(SystemTime::UNIX_EPOCH, LogLine::default()); lines],
+        };
+        let batch = [container("a", 3), container("b", 2), container("c", 4)];
+        let counts =
+            |part| Vec::from_iter(slices(&batch, part).map(|(container, lines)| (&*container.id, lines.len())));
+        assert_eq!(counts(0..9), [("a", 3), ("b", 2), ("c", 4)]);
+        assert_eq!(counts(2..6), [("a", 1), ("b", 2), ("c", 1)]);
+        assert_eq!(counts(3..5), [("b", 2)]);
+    }
 }
