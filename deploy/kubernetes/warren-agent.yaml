@@ -100,6 +100,7 @@ metadata:
   name: warren:warren-agent
 rules:
   - {apiGroups: [""], resources: [pods, services], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

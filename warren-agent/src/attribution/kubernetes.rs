@@ -2,34 +2,30 @@
 //! last names stay.
 
 mod inventory;
+mod mirror;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    fmt::Debug,
-    pin::pin,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::{core::v1 as core, discovery::v1::EndpointSlice};
 use kube::{
     Api, Client,
     api::{ApiResource, NotUsed, Object},
-    runtime::{
-        WatchStreamExt as _,
-        watcher::{self, Event},
-    },
+    runtime::watcher::Config,
 };
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use tokio::sync::watch;
 
 pub(crate) use self::inventory::ClusterNames;
-use self::inventory::{KnownPod, KnownService, ObjectKey};
+use self::{
+    inventory::{KnownPod, KnownService, KnownSlice},
+    mirror::{Mirror, warn},
+};
 use super::pods;
-use crate::probes::describe;
 
-/// Objects in one answer. A whole page is in memory at once.
-const PAGE: u32 = 100;
+/// What is lost without the pods or the Services.
+const NO_NAMES: &str = "new ClusterIPs and pods of other nodes are `external`";
+/// The same for EndpointSlices.
+const NO_SLICES: &str = "Services without a selector keep their own names";
 /// Each update looks at all pods, and many change at once.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -60,78 +56,39 @@ struct ServiceSpec {
 pub(crate) async fn follow(names: watch::Sender<ClusterNames>) {
     let client = match Client::try_default().await {
         Ok(client) => client,
-        Err(error) => return warn(&error),
+        Err(error) => return warn(&error, NO_NAMES),
     };
     let (pod_sender, mut pods) = watch::channel(None);
     let (service_sender, mut services) = watch::channel(None);
+    let (slice_sender, mut slices) = watch::channel(None);
     let publish = async {
         loop {
             tokio::select! {
                 _ = pods.changed() => {}
                 _ = services.changed() => {}
+                _ = slices.changed() => {}
             }
             // With only one of the lists, Services would have another name at first.
             if let (Some(pods), Some(services)) = (&*pods.borrow_and_update(), &*services.borrow_and_update()) {
-                names.send_modify(|names| *names = names.updated(pods, services));
+                // The role of an earlier release's chart does not allow these.
+                names.send_modify(|names| *names = names.updated(pods, services, slices.borrow_and_update().as_ref()));
             }
             tokio::time::sleep(PAUSE).await;
         }
     };
     // A pod that has ended keeps its address in the API, although another may have it.
-    let running = "status.phase!=Succeeded,status.phase!=Failed";
+    let running = Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+    // This controller makes the slices of Services with a selector, which are nearly all.
+    let unselected =
+        Config::default().labels("endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io");
+    let pods = Api::all_with(client.clone(), &ApiResource::erase::<core::Pod>(&()));
+    let services = Api::all_with(client.clone(), &ApiResource::erase::<core::Service>(&()));
     tokio::join!(
-        mirror(Api::all_with(client.clone(), &ApiResource::erase::<core::Pod>(&())), running, pod, pod_sender),
-        mirror(Api::all_with(client, &ApiResource::erase::<core::Service>(&())), "", service, service_sender),
+        Mirror { api: pods, selection: running, reduce: pod, loss: NO_NAMES }.run(pod_sender),
+        Mirror { api: services, selection: Config::default(), reduce: service, loss: NO_NAMES }.run(service_sender),
+        Mirror { api: Api::all(client), selection: unselected, reduce: slice, loss: NO_SLICES }.run(slice_sender),
         publish,
     );
-}
-
-/// Keeps what `reduce` leaves of each object that has these `fields`.
-async fn mirror<K, T: PartialEq>(
-    api: Api<K>,
-    fields: &str,
-    reduce: fn(K) -> T,
-    all: watch::Sender<Option<HashMap<ObjectKey, T>>>,
-) where
-    K: kube::Resource + Clone + Debug + DeserializeOwned + Send + 'static,
-{
-    let mut events =
-        pin!(watcher::watcher(api, watcher::Config::default().fields(fields).page_size(PAGE)).default_backoff());
-    let mut listed = HashMap::new();
-    let mut is_failing = false;
-    while let Some(event) = events.next().await {
-        match event {
-            Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitApply(object)) => _ = listed.insert(key(&object), reduce(object)),
-            Ok(Event::InitDone) => {
-                is_failing = false;
-                all.send_replace(Some(std::mem::take(&mut listed)));
-            }
-            Ok(Event::Apply(object)) => {
-                is_failing = false;
-                let key = key(&object);
-                let reduced = reduce(object);
-                if all.borrow().as_ref().and_then(|all| all.get(&key)) != Some(&reduced) {
-                    all.send_modify(|all| _ = all.get_or_insert_default().insert(key, reduced));
-                }
-            }
-            Ok(Event::Delete(object)) => all.send_modify(|all| _ = all.get_or_insert_default().remove(&key(&object))),
-            Err(error) if !std::mem::replace(&mut is_failing, true) => warn(&error),
-            Err(_) => {}
-        }
-    }
-}
-
-fn warn(error: &dyn std::error::Error) {
-    tracing::warn!(
-        error = describe(error),
-        "the Kubernetes API cannot be watched: new ClusterIPs and pods of other nodes are `external`"
-    );
-}
-
-fn key(object: &impl kube::Resource) -> ObjectKey {
-    let metadata = object.meta();
-    format!("{}/{}", metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
 }
 
 fn pod(Object { metadata, spec, status, .. }: Object<PodSpec, PodStatus>) -> KnownPod {
@@ -156,4 +113,22 @@ fn service(Object { metadata, spec, .. }: Object<ServiceSpec, NotUsed>) -> Known
         addresses: spec.addresses.iter().filter_map(|address| address.parse().ok()).collect(),
         selector: inventory::hashes(&metadata.namespace.unwrap_or_default(), &spec.selector),
     }
+}
+
+fn slice(EndpointSlice { metadata, endpoints, .. }: EndpointSlice) -> KnownSlice {
+    let namespace = metadata.namespace.unwrap_or_default();
+    let service = metadata.labels.unwrap_or_default().remove("kubernetes.io/service-name").unwrap_or_default();
+    let mut slice = KnownSlice { service: format!("{namespace}/{service}"), pods: Vec::new(), addresses: Vec::new() };
+    for endpoint in endpoints {
+        // A pod in its node's network has no address of its own.
+        if let Some(pod) = endpoint.target_ref.filter(|target| target.kind.as_deref() == Some("Pod")) {
+            slice.pods.push(format!(
+                "{}/{}",
+                pod.namespace.as_ref().unwrap_or(&namespace),
+                pod.name.unwrap_or_default()
+            ));
+        }
+        slice.addresses.extend(endpoint.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()));
+    }
+    slice
 }

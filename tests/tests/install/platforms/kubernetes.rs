@@ -181,6 +181,20 @@ fn a_fault_is_followed_through_a_service_to_another_node() {
         |peer, count| machine.until_sum(&agent_address(1), "warren_tcp_requests_total", &["\"visitor\"", peer], count);
     calls("peer=\"shop/api\"", 4.0);
 
+    // As Patroni does it: a Service without a selector, and Endpoints with the leader's address.
+    let object = |kind: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "leader"}});
+    let (mut service, mut endpoints) = (object("Service"), object("Endpoints"));
+    service["spec"] = json!({"ports": [{"port": 80}]});
+    let leader = machine.run("kubectl get pods -l app=stock -o 'jsonpath={..status.podIP}'");
+    endpoints["subsets"] = json!([{"addresses": [{"ip": leader}], "ports": [{"port": 80}]}]);
+    machine.create(&service);
+    machine.create(&endpoints);
+    until("it has the name of its pod", || {
+        machine.retry("kubectl exec visitor-0 -- wget -O - http://leader/");
+        let labels = ["\"visitor\"", "peer=\"shop/stock\""];
+        (machine.metrics(1).sum("warren_tcp_requests_total", &labels) > 0.0).then_some(())
+    });
+
     until("CoreDNS has forwarded misses", || {
         (machine.metrics(2).sum("warren_dns_forwarded_failures_total", &["coredns"]) > 20.0).then_some(())
     });

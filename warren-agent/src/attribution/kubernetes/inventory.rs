@@ -33,6 +33,15 @@ pub(super) struct KnownService {
     pub(super) selector: Box<[u64]>,
 }
 
+/// Endpoints of a Service without a selector, which an operator like Patroni sets.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct KnownSlice {
+    pub(super) service: ObjectKey,
+    /// The pods that its endpoints name.
+    pub(super) pods: Vec<ObjectKey>,
+    pub(super) addresses: Vec<IpAddr>,
+}
+
 /// The peers of a Kubernetes cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterNames {
@@ -49,27 +58,45 @@ pub(super) fn hashes(namespace: &str, labels: &BTreeMap<String, String>) -> Box<
 }
 
 impl ClusterNames {
+    /// Returns the names for these objects. `slices` is `None` while they cannot be listed.
     pub(super) fn updated(
         &self,
         pods: &HashMap<ObjectKey, KnownPod>,
         services: &HashMap<ObjectKey, KnownService>,
+        slices: Option<&HashMap<ObjectKey, KnownSlice>>,
     ) -> Self {
         let mut next = Self::default();
         let mut by_label: HashMap<_, _> =
             services.values().flat_map(|service| &service.selector).map(|label| (label, Vec::new())).collect();
         // The address of a pod that is ending may be that of a new one already.
         let (ending, others): (Vec<_>, Vec<_>) = pods.values().partition(|pod| pod.is_ending);
+        let mut by_address = HashMap::new();
         for pod in ending.into_iter().chain(others) {
+            by_address.extend(pod.addresses.iter().map(|address| (address, pod)));
             next.add(&pod.workload, &pod.addresses, &[pod]);
             for label in &pod.labels {
                 by_label.entry(label).and_modify(|labelled| labelled.push(pod));
             }
         }
 
+        // The pods behind each Service that has endpoints in a slice.
+        let mut sliced = HashMap::<_, Vec<_>>::new();
+        for slice in slices.into_iter().flat_map(HashMap::values).filter(|slice| !slice.addresses.is_empty()) {
+            let named = slice.pods.iter().filter_map(|key| pods.get(key));
+            let addressed = slice.addresses.iter().filter_map(|address| by_address.get(address).copied());
+            sliced.entry(&slice.service).or_default().extend(named.chain(addressed));
+        }
+
         for (key, service) in services {
             let rarest = service.selector.iter().map(|label| &by_label[label]).min_by_key(|labelled| labelled.len());
-            let mut selected = rarest.cloned().unwrap_or_default();
+            let mut selected = rarest.or(sliced.get(key)).cloned().unwrap_or_default();
             selected.retain(|pod| service.selector.iter().all(|label| pod.labels.contains(label)));
+            let may_lead_outside = service.selector.is_empty() && (slices.is_none() || sliced.contains_key(key));
+            if selected.is_empty() && may_lead_outside {
+                // It lacks no pod, as one for a database outside the cluster.
+                next.owners.extend(service.addresses.iter().map(|address| (*address, key.clone())));
+                continue;
+            }
             let name = match selected.first() {
                 // That a workload has no pods is when its name matters most.
                 None => self.services.get(key).unwrap_or(key),
@@ -146,20 +173,55 @@ mod tests {
                 };
                 (number.to_string(), pod)
             });
-            names = names.updated(&pods.collect(), &services);
+            names = names.updated(&pods.collect(), &services, None);
             assert_eq!(names.owners[&address], expected);
-
-            let cause = Some(v1::RootCause {
-                chain: vec!["shop/web/app".to_owned(), expected.to_owned()],
-                ..Default::default()
-            });
-            let mut report = v1::GetFindingsResponse {
-                services: vec![v1::ServiceFindings { cause, ..Default::default() }],
-                ..Default::default()
-            };
-            names.locate(&mut report, "n0");
-            let message = &report.services[0].cause.as_ref().expect("a cause").message;
+            let message = advice_about(&names, expected);
             assert!(message.ends_with(advice), "{message}");
         }
+    }
+
+    #[test]
+    fn a_service_without_a_selector_leads_where_its_slices_do() {
+        let (address, own, outside) = ([10, 0, 0, 1].into(), [10, 1, 0, 2].into(), [192, 0, 2, 1].into());
+        let services =
+            [("db/main".to_owned(), KnownService { addresses: [address].into(), selector: [].into() })].into();
+        let pod = KnownPod {
+            workload: "db/patroni".to_owned(),
+            node: "n1".to_owned(),
+            addresses: [own].into(),
+            labels: labels("db"),
+            is_ending: false,
+        };
+        let pods = [("db/patroni-0".to_owned(), pod)].into();
+        let slice = |pods: &[&str], addresses: &[IpAddr]| {
+            let pods = pods.iter().map(ToString::to_string).collect();
+            let slice = KnownSlice { service: "db/main".to_owned(), pods, addresses: addresses.to_vec() };
+            Some(HashMap::from([("db/main-1".to_owned(), slice)]))
+        };
+        let mut names = ClusterNames::default();
+        for (slices, expected, advice) in [
+            (None, "db/main", "is no workload of this node"),
+            (slice(&[], &[own]), "db/patroni", "ask the agent on n1"),
+            (slice(&["db/patroni-0"], &[outside]), "db/patroni", "ask the agent on n1"),
+            (slice(&[], &[outside]), "db/main", "is no workload of this node"),
+            (slice(&[], &[]), "db/main", "has no pod on any node"),
+        ] {
+            names = names.updated(&pods, &services, slices.as_ref());
+            assert_eq!(names.owners[&address], expected, "{slices:?}");
+            let message = advice_about(&names, expected);
+            assert!(message.ends_with(advice), "{slices:?}: {message}");
+        }
+    }
+
+    /// Returns what the node `n0` says of a cause that ends at a peer.
+    fn advice_about(names: &ClusterNames, peer: &str) -> String {
+        let chain = vec!["shop/web/app".to_owned(), peer.to_owned()];
+        let cause = Some(v1::RootCause { chain, ..Default::default() });
+        let mut report = v1::GetFindingsResponse {
+            services: vec![v1::ServiceFindings { cause, ..Default::default() }],
+            ..Default::default()
+        };
+        names.locate(&mut report, "n0");
+        report.services.remove(0).cause.expect("a cause").message
     }
 }
