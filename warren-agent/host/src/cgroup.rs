@@ -4,7 +4,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     str::FromStr,
-    sync::LazyLock,
+    sync::{LazyLock, Mutex, PoisonError},
 };
 
 use warren_proto::v1;
@@ -61,12 +61,38 @@ pub fn limit(cgroup: &Path, controller: &str, file: &str, value: &str) -> io::Re
 pub fn limit_cpu(cgroup: &Path, millis: u64) -> io::Result<()> {
     /// In microseconds; the kernel's default.
     const PERIOD: u64 = 100_000;
-    let hierarchies = Hierarchies::of_this_process();
     let quota = PERIOD * millis / 1000;
-    match hierarchies.directory("cpu", &everywhere(cgroup, "cpu")) {
-        Some((_, true)) => hierarchies.limit(cgroup, "cpu", "cpu.max", &format!("{quota} {PERIOD}")),
-        _ => hierarchies.limit(cgroup, "cpu", "cpu.cfs_quota_us", &quota.to_string()),
+    if is_v2("cpu") {
+        limit(cgroup, "cpu", "cpu.max", &format!("{quota} {PERIOD}"))
+    } else {
+        limit(cgroup, "cpu", "cpu.cfs_quota_us", &quota.to_string())
     }
+}
+
+/// Whether no cgroup v1 hierarchy has this controller.
+pub fn is_v2(controller: &str) -> bool {
+    let root = Hierarchies::of_this_process().directory(controller, &everywhere(Path::new("/"), controller));
+    root.is_some_and(|(_, v2)| v2)
+}
+
+/// Protects as much of a cgroup's memory as its children protect together: under cgroup v2, they get no more than their
+/// parent has. A larger value would also protect the children without a reservation, because systemd mounts cgroups with
+/// `memory_recursiveprot`.
+///
+/// # Errors
+///
+/// When the kernel refuses the value.
+pub fn protect_children(parent: &Path) -> io::Result<()> {
+    /// The last writer must have the latest sum.
+    static TURN: Mutex<()> = Mutex::new(());
+    let found = Hierarchies::of_this_process().directory("memory", &everywhere(parent, "memory"));
+    let Some((directory, true)) = found.filter(|(directory, _)| directory.join("memory.low").exists()) else {
+        return Ok(());
+    };
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let protected: u64 =
+        fs::read_dir(&directory)?.flatten().map(|child| Files(child.path()).number("memory.low")).sum();
+    fs::write(directory.join("memory.low"), protected.to_string())
 }
 
 /// Returns the controllers that containers cannot have on this machine.

@@ -9,9 +9,15 @@ profile warren-default flags=(attach_disconnected, mediate_deleted) {
 
   # The runtime and the agent, whatever their profiles, signal and inspect containers; not the other way round.
   signal receive,
-  signal send peer=warren-default,
   ptrace (readby, tracedby),
+
+  # Where the kernel stacks this profile on the runtime's, a container's label is like crun//&warren-default.
+  signal send peer=warren-default,
+  signal send peer=*//&warren-default,
+  signal send peer=warren-default//&*,
   ptrace (read, trace) peer=warren-default,
+  ptrace (read, trace) peer=*//&warren-default,
+  ptrace (read, trace) peer=warren-default//&*,
 
   # Settings of the kernel and of devices. The directories of processes begin with a digit.
   deny /proc/[^0-9]** w,

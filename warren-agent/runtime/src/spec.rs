@@ -28,8 +28,10 @@ pub(super) use process::{capabilities, last_of_each_name, with_same_env};
 
 /// Length of a CPU period, in microseconds: the kernel's default.
 const CPU_PERIOD: u64 = 100_000;
-/// The weight of one core in `cpu.shares`.
-const SHARES_PER_CORE: i64 = 1024;
+/// The CPU weight of a container without a reservation, and the highest one: `cpu.shares` of cgroup v1, and
+/// `cpu.weight` of v2.
+const SHARES: Weights = Weights { default: 1024, max: 262_144 };
+const WEIGHT: Weights = Weights { default: 100, max: 10_000 };
 /// Path of the init program in containers that use one.
 const INIT: &str = "/run/warren/init";
 /// Paths in containers: of [`ContainerOptions::helper`], and of the values of secret environment variables.
@@ -396,9 +398,12 @@ fn resources(options: &ContainerOptions, allowed: Vec<LinuxDeviceCgroup>) -> Res
             let quota = limits.cpu_millis.saturating_mul(CPU_PERIOD as i64) / 1000;
             cpu = cpu.quota(quota.max(1000)).period(CPU_PERIOD);
         }
-        if reservations.cpu_millis > 0 {
-            let shares = reservations.cpu_millis.saturating_mul(SHARES_PER_CORE) / 1000;
-            cpu = cpu.shares(shares.max(2) as u64);
+        if reservations.cpu_millis > 0 && cgroup::is_v2("cpu") {
+            // Runtimes convert shares in different ways, and some make 39 of the default.
+            let weight = WEIGHT.with_reservation(reservations.cpu_millis);
+            resources.set_unified(Some([("cpu.weight".to_owned(), weight.to_string())].into()));
+        } else if reservations.cpu_millis > 0 {
+            cpu = cpu.shares(SHARES.with_reservation(reservations.cpu_millis));
         }
         resources.set_cpu(Some(cpu.build()?));
     }
@@ -407,6 +412,20 @@ fn resources(options: &ContainerOptions, allowed: Vec<LinuxDeviceCgroup>) -> Res
         resources.set_pids(Some(LinuxPidsBuilder::default().limit(processes).build()?));
     }
     Ok(resources)
+}
+
+/// A scale of CPU weights.
+struct Weights {
+    default: u64,
+    max: u64,
+}
+
+impl Weights {
+    /// Each reserved core adds the default once more, so a reservation never gives less than none.
+    fn with_reservation(&self, cpu_millis: i64) -> u64 {
+        let added = self.default.saturating_mul(cpu_millis.unsigned_abs()) / 1000;
+        (self.default + added).min(self.max)
+    }
 }
 
 /// Devices, and the rules that allow a container to use them.
@@ -460,7 +479,11 @@ mod tests {
             (Some(1 << 24), Some(1 << 24), Some(1 << 23))
         );
         let cpu = resources.cpu().as_ref().expect("cpu");
-        assert_eq!((cpu.quota(), cpu.shares()), (Some(50_000), Some(256)));
+        assert_eq!(cpu.quota(), Some(50_000));
+        match resources.unified() {
+            Some(unified) => assert_eq!(unified["cpu.weight"], "125"),
+            None => assert_eq!(cpu.shares(), Some(1280)),
+        }
         assert_eq!(resources.pids().as_ref().map(|pids| pids.limit()), Some(9));
         let spec =
             build(&image(), &super::tests::options(v1::ContainerSpec::default()), &Identity::ROOT).expect("a spec");

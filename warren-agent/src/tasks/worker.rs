@@ -35,6 +35,7 @@ use super::{
 };
 use crate::{
     blobs::Blobs,
+    cgroup,
     consoles::Consoles,
     directory::{Directory, Serving},
     files::ProjectFiles,
@@ -339,6 +340,7 @@ impl Worker {
                 status.addresses = self.shared.network.addresses_of(&self.id).iter().map(ToString::to_string).collect();
             }
         });
+        self.protect_memory();
         self.watch_exit();
         self.watch_writes();
         if !is_certain {
@@ -468,6 +470,7 @@ impl Worker {
                 let runs = started.is_ok();
                 self.send_event(Event::Started(started));
                 if runs {
+                    self.protect_memory();
                     self.watch_exit();
                     self.watch_writes();
                     let pid = self.shared.board.get(&self.id).unwrap_or_default().pid;
@@ -518,6 +521,7 @@ impl Worker {
             }
             Action::Clean => {
                 self.clean().await;
+                self.protect_memory();
                 self.report();
                 self.send_event(Event::Cleaned);
             }
@@ -529,6 +533,16 @@ impl Worker {
         let is_unsure =
             matches!(self.lifecycle.ending(), Some(Ending::Failed(_) | Ending::Rejected(_) | Ending::Cancelled));
         is_unsure && self.assignment.as_ref().is_some_and(lease::can_move)
+    }
+
+    /// Brings the containers' parent cgroup up to date after one with a reservation of memory has come or gone.
+    fn protect_memory(&self) {
+        let reservations = self.assignment.as_ref().and_then(|assignment| assignment.resources?.reservations);
+        if reservations.is_some_and(|reserved| reserved.memory_bytes > 0)
+            && let Err(error) = cgroup::protect_children(&self.shared.node.cgroup_parent)
+        {
+            tracing::warn!(%error, "reserved memory is not protected from being reclaimed");
+        }
     }
 
     /// Makes the log writer kill the container if its lease expires while the agent is not running.
