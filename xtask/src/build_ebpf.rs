@@ -16,7 +16,7 @@ use crate::{
     run::{capture, step, tool_directory, workspace},
 };
 
-const NO_HOME: &str = "cargo has no home directory: set CARGO_HOME";
+pub(crate) const NO_HOME: &str = "cargo has no home directory: set CARGO_HOME";
 
 /// conda-forge's copy of the Rust project's own build of [`RELEASE`].
 const RUST: [CondaPackage; 3] = [

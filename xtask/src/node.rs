@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::{
     architecture::Architecture,
+    build_ebpf::NO_HOME,
     conda::{self, CondaPackage},
     run::{capture, install_missing, workspace},
 };
@@ -80,7 +81,7 @@ pub(crate) fn command(program: &str) -> Result<Command> {
 
 /// Not among the tools, because crates/observe/ui/build.rs must also find it during `cargo install`.
 fn directory() -> Result<PathBuf> {
-    Ok(warren_ebpf_build::cargo_home().context("cargo has no home directory: set CARGO_HOME")?.join("warren/node"))
+    Ok(warren_ebpf_build::cargo_home().context(NO_HOME)?.join("warren/node"))
 }
 
 fn check() -> Result<()> {

@@ -7,13 +7,13 @@ use warren_manager::state::SCHEMA;
 use warren_tests::{
     Answer, Cli as _, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
     cluster::{self, Manager},
-    free_port, is_first_release, of_previous_release, until,
+    is_first_release, of_previous_release, until,
 };
 
 use crate::{
     backups::state_recovery::assert_all_in_default,
     ingress::serving::curl,
-    scaling::{HTTPD, SLEEPY, wait_asleep},
+    scaling::{HTTPD, create_sleeper, wait_asleep},
 };
 
 #[test]
@@ -93,8 +93,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
 #[test]
 fn a_service_sleeps_only_while_its_agent_can_wake_it() {
     let mut world = World::with_warren("release-sleep");
-    let port = free_port();
-    world.create("web", 1, &[&SLEEPY[..], &["--publish", &format!("{port}:80")]].concat(), HTTPD);
+    let port = create_sleeper(&world, "web", &[], HTTPD);
     wait_asleep(&world, "web");
 
     assert!(world.agent.take().expect("it runs").terminate().success());

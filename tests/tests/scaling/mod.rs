@@ -5,11 +5,18 @@ mod sleeping;
 mod with_database;
 
 use serde_json::Value;
-use warren_tests::{Cli, run, until};
+use warren_tests::{Cli, free_port, run, until};
 
 /// Answers `/` with "hello", on port 80.
 pub(crate) const HTTPD: &str = "mkdir -p /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 80 -h /tmp/www";
-pub(crate) const SLEEPY: [&str; 3] = ["--idle-after", "5s", "--init"];
+const SLEEPY: [&str; 3] = ["--idle-after", "5s", "--init"];
+
+/// Creates a service that sleeps after 5 s, and returns its published port.
+pub(crate) fn create_sleeper(world: &World, name: &str, options: &[&str], script: &str) -> u16 {
+    let port = free_port();
+    world.create(name, 1, &[&SLEEPY[..], &["--publish", &format!("{port}:80")], options].concat(), script);
+    port
+}
 
 fn inspect(cli: &impl Cli, service: &str) -> Value {
     serde_json::from_str(&cli.warren(&["service", "inspect", service, "--format", "json"]).succeeded()).expect("JSON")

@@ -6,19 +6,10 @@ use std::{
     thread,
 };
 
-use warren_tests::{
-    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, free_port, image_name, run, start_two_nodes, until,
-};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, run, start_two_nodes, until};
 
-use super::{HTTPD, SLEEPY, events, get, inspect, is, wait_asleep};
+use super::{HTTPD, create_sleeper, events, get, inspect, is, wait_asleep};
 use crate::compose::{Project, error};
-
-/// Creates a service that sleeps after 5 s, and returns its published port.
-fn create_sleeper(world: &World, name: &str, options: &[&str], script: &str) -> u16 {
-    let port = free_port();
-    world.create(name, 1, &[&SLEEPY[..], &["--publish", &format!("{port}:80")], options].concat(), script);
-    port
-}
 
 #[test]
 fn a_service_sleeps_in_good_health_until_a_client_connects() {
