@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [features, upgrade, packages, suites, guides, kernels, platforms, load]
+        part: [features, upgrade, packages, suites, guides, kernels, hosts, platforms, load]
     uses: ./.github/workflows/xtask.yml
     with:
       command: test --part ${{ matrix.part }}

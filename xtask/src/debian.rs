@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 
 use crate::run::{capture, install_missing, step, tool_directory};
 
-const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-const CURRENT_RELEASES: &str = "http://deb.debian.org/debian";
+pub(crate) const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+pub(crate) const CURRENT_RELEASES: &str = "http://deb.debian.org/debian";
 /// Where a release moves some time after the end of its support, as the one with Linux 5.10 will.
 const RETIRED_RELEASES: &str = "http://archive.debian.org/debian";
 

@@ -5,9 +5,14 @@ mod audit;
 mod dependencies;
 mod sbom;
 
-use std::{fs, path::Path, process::Command, time::Instant};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Instant,
+};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 use self::dependencies::Dependencies;
 use crate::{
@@ -63,9 +68,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     if dist.exists() {
         fs::remove_dir_all(&dist)?;
     }
-    for directory in ["bin", "man", "completions", "systemd", "scripts"] {
-        fs::create_dir_all(staged.join(directory))?;
-    }
+    fs::create_dir_all(staged.join("bin"))?;
     let dependencies = Dependencies::read(&architecture.target())?;
     let section = dist.join("section");
     for (program, package) in PROGRAMS {
@@ -76,15 +79,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         step(&format!("copying {program} with a list of its crates, without its debug information"), &mut copy)?;
     }
     fs::remove_file(&section)?;
-    let warren = staged.join("bin/warren");
-    step("writing manual pages", system.command(&warren).arg("man").arg(staged.join("man")))?;
-    for shell in ["bash", "fish", "zsh"] {
-        let script = capture(system.command(&warren).args(["completion", shell]))?;
-        fs::write(staged.join(format!("completions/warren.{shell}")), script)?;
-    }
-    fs::copy(workspace().join("LICENSE"), staged.join("LICENSE"))?;
-    copy_all(&workspace().join("deploy/systemd"), &staged.join("systemd"))?;
-    copy_all(&workspace().join("deploy/packages/scripts"), &staged.join("scripts"))?;
+    stage_other_files(&workspace(), &system, &staged)?;
 
     println!("==> building the agent's container image");
     let (image, began) = (format!("localhost/warren-agent:{VERSION}"), Instant::now());
@@ -93,18 +88,9 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     warren_demo_image::write_program(&image, &agent, &system.libraries(&agent)?, &archive)?;
     took("the agent's container image", began.elapsed());
 
-    let nfpm = setup::program(&setup::NFPM)?;
     for packager in ["deb", "rpm"] {
-        let mut package = Command::new(&nfpm);
-        package
-            .current_dir(&staged)
-            .args(["package", "--packager", packager, "--target"])
-            .arg(&dist)
-            .arg("--config")
-            .arg(workspace().join("deploy/packages/nfpm.yaml"))
-            .env("VERSION", VERSION)
-            .env("ARCHITECTURE", architecture.debian());
-        step(&format!("building the .{packager}"), &mut package)?;
+        let mut package = nfpm(&workspace(), &staged, VERSION, architecture)?;
+        step(&format!("building the .{packager}"), package.args(["--packager", packager, "--target"]).arg(&dist))?;
     }
     // These scripts are only for the .deb and the .rpm.
     fs::remove_dir_all(staged.join("scripts"))?;
@@ -128,18 +114,61 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     Ok(())
 }
 
+/// Returns the path of the .deb that [`run`] builds for this machine.
+pub(crate) fn deb() -> PathBuf {
+    target().join("dist").join(format!("warren_{VERSION}_{}.deb", Architecture::HOST.debian()))
+}
+
+/// Builds the .deb of another commit from its `sources` and its built `programs`.
+pub(crate) fn deb_of(sources: &Path, programs: &Path, deb: &Path) -> Result<()> {
+    let staged = sources.join("staged");
+    fs::create_dir_all(staged.join("bin"))?;
+    for (program, _) in PROGRAMS {
+        let copy = staged.join("bin").join(program);
+        capture(Command::new("objcopy").arg("--strip-debug").arg(programs.join(program)).arg(copy))?;
+    }
+    stage_other_files(sources, &System::with(Architecture::HOST, "libc", &[])?, &staged)?;
+    let printed = capture(Command::new(programs.join("warren")).arg("--version"))?;
+    let version = printed.split_whitespace().nth(1).context("warren has printed no version")?;
+    let mut package = nfpm(sources, &staged, version, Architecture::HOST)?;
+    step(&format!("building the .deb of {version}"), package.args(["--packager", "deb", "--target"]).arg(deb))
+}
+
+/// Adds all that a package has besides the programs, which must be in `staged` already.
+fn stage_other_files(sources: &Path, system: &System, staged: &Path) -> Result<()> {
+    for directory in ["man", "completions", "systemd", "scripts"] {
+        fs::create_dir_all(staged.join(directory))?;
+    }
+    let warren = staged.join("bin/warren");
+    step("writing manual pages", system.command(&warren).arg("man").arg(staged.join("man")))?;
+    for shell in ["bash", "fish", "zsh"] {
+        let script = capture(system.command(&warren).args(["completion", shell]))?;
+        fs::write(staged.join(format!("completions/warren.{shell}")), script)?;
+    }
+    fs::copy(sources.join("LICENSE"), staged.join("LICENSE"))?;
+    copy_all(&sources.join("deploy/systemd"), &staged.join("systemd"))?;
+    copy_all(&sources.join("deploy/packages/scripts"), &staged.join("scripts"))
+}
+
+/// Returns the command that packs the `staged` files, without its packager and target.
+fn nfpm(sources: &Path, staged: &Path, version: &str, architecture: Architecture) -> Result<Command> {
+    let mut command = Command::new(setup::program(&setup::NFPM)?);
+    command.current_dir(staged).args(["package", "--config"]).arg(sources.join("deploy/packages/nfpm.yaml"));
+    command.env("VERSION", version).env("ARCHITECTURE", architecture.debian());
+    Ok(command)
+}
+
 /// Builds the packages, and installs the .deb on this machine.
 pub(crate) fn install(arguments: Arguments) -> Result<()> {
     if arguments.target != Architecture::HOST {
         bail!("this machine cannot run programs for {}", arguments.target.target());
     }
     run(arguments)?;
-    let package = target().join("dist").join(format!("warren_{VERSION}_{}.deb", Architecture::HOST.debian()));
     if find("apt-get").is_none() {
         bail!("this machine has no apt-get: install another package from {}", target().join("dist").display());
     }
     let mut apt = Command::new("apt-get");
-    apt.args(["install", "--yes", "--reinstall", "--allow-downgrades"]).arg(package);
+    apt.args(["install", "--yes", "--reinstall", "--allow-downgrades"]).arg(deb());
     step("installing the package", &mut apt)
 }
 

@@ -15,6 +15,7 @@ mod deny;
 mod dist;
 mod drivers;
 mod fuzz;
+mod hosts;
 mod kernels;
 mod mixin;
 mod network;

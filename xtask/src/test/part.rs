@@ -20,6 +20,8 @@ pub(super) enum Part {
     Guides,
     /// Linux 5.10, 6.1, 6.12 and the kernel of Debian 13's backports, in QEMU.
     Kernels,
+    /// The .deb on Debian 13 in QEMU: an upgrade, reboots, limits and confinement.
+    Hosts,
     /// The packages under systemd, and the chart in a Kubernetes cluster of two nodes.
     Platforms,
     /// Long runs under load.
@@ -31,7 +33,7 @@ impl Part {
     pub(super) fn purpose(self) -> Purpose {
         match self {
             Self::Upgrade | Self::Kernels => Purpose::Core,
-            Self::Features | Self::Guides | Self::Platforms | Self::Load => Purpose::Features,
+            Self::Features | Self::Guides | Self::Hosts | Self::Platforms | Self::Load => Purpose::Features,
             Self::Packages | Self::Suites => Purpose::AllTests,
         }
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     architecture::Architecture,
-    collector, containerd, fuzz,
+    collector, containerd, fuzz, hosts,
     kernels::{self, Depth},
     node, platforms,
     run::{ALL_TESTS, END_TO_END, both, find, step},
@@ -97,6 +97,7 @@ impl Runner<'_> {
         match part {
             Part::Upgrade => all_of(upgrade::TESTED_RELEASES.map(|release| self.upgrade(release))),
             Part::Kernels => kernels::test(kernels::KERNELS.iter().collect(), Architecture::HOST, Depth::Short),
+            Part::Hosts => hosts::test(self.nextest),
             Part::Platforms => platforms::test(self.nextest),
             _ if !self.nextest.is_empty() => self.tests_of(part),
             Part::Features => all_of([self.benchmark(), sim::run_seeds(&FEATURE_SEEDS), self.tests_of(part)]),

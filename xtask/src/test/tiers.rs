@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::part::Part;
 use crate::{
-    compose, kernels, platforms,
+    compose, hosts, kernels, platforms,
     run::{END_TO_END, capture, cargo_for_tests, workspace},
 };
 
@@ -109,6 +109,7 @@ impl Tiers {
 fn command_of(test: &str) -> Option<&'static str> {
     let commands = [
         ("kernels", kernels::runs_ignored(test)),
+        ("test --part hosts", test.starts_with(hosts::TESTS)),
         ("platforms", test.starts_with(platforms::TESTS)),
         ("compose", test.starts_with(compose::TESTS)),
     ];
