@@ -96,7 +96,7 @@ impl Options {
 /// Exit code for an invalid setting.
 pub(crate) const USAGE: u8 = 2;
 
-/// Why an agent could not start.
+/// Why an agent could not start, or not stop its containers.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The process does not run as root.
@@ -138,6 +138,9 @@ pub enum Error {
     /// The OTLP collector's address is invalid.
     #[error(transparent)]
     Otlp(#[from] otlp::InvalidEndpoint),
+    /// A shutdown has given up waiting for this many containers.
+    #[error("the container runtime has not stopped and removed {0} of the containers in time: see the log above")]
+    NotStopped(usize),
 }
 
 impl Error {
@@ -149,7 +152,7 @@ impl Error {
             Self::Otlp(_) | Self::NoCollector | Self::DnsPorts(_) | Self::Domain(_) | Self::ProcRoot(_) => USAGE,
             Self::NotRoot => 6,
             Self::Runtime(error) if error.is_transient() => 4,
-            Self::Runtime(_) | Self::Network(_) | Self::Secrets(_) => 1,
+            Self::Runtime(_) | Self::Network(_) | Self::Secrets(_) | Self::NotStopped(_) => 1,
             Self::DataDir { .. } => 8,
             Self::Metrics(error) => error.exit_code(),
         }
@@ -193,7 +196,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
 ///
 /// # Errors
 ///
-/// When it cannot start.
+/// When it cannot start, or a container does not end.
 pub async fn shut_down(options: Options) -> Result<(), Error> {
     serve_boxed(options, Box::pin(async { Exit::StopContainers }), oneshot::channel().0).await
 }
@@ -256,14 +259,15 @@ async fn serve(options: Options, exit: BoxFuture<'static, Exit>, serving: onesho
 
     let exit = async {
         let exit = exit.await;
-        if exit == Exit::StopContainers {
-            let stopped = shutdown::run(&components.departure, &link, &components.directory, &stop_order);
-            warren_watchdog::without_stop_timeout(stopped).await;
-        }
+        let stop = shutdown::run(&components.departure, &link, &components.directory, &stop_order);
+        let outcome = match exit {
+            Exit::StopContainers => warren_watchdog::without_stop_timeout(stop).await,
+            Exit::KeepContainers => Ok(()),
+        };
         shutdown.cancel();
-        exit
+        (exit, outcome)
     };
-    let ((), exit) = tokio::join!(endpoint.serve(listener, shutdown.clone().cancelled_owned()), exit);
+    let ((), (exit, outcome)) = tokio::join!(endpoint.serve(listener, shutdown.clone().cancelled_owned()), exit);
     tasks.close();
     tasks.wait().await;
     if exit == Exit::StopContainers {
@@ -275,7 +279,7 @@ async fn serve(options: Options, exit: BoxFuture<'static, Exit>, serving: onesho
             "stopping while containerd still works on a container; the agent continues with it when it runs again"
         );
     }
-    Ok(())
+    outcome
 }
 
 /// Checks that an agent can run in this process, and sets the process's limits.

@@ -249,6 +249,11 @@ impl Secrets {
         self.values().get(&key).map(|value| value.data.clone()).ok_or_else(missing)
     }
 
+    /// Whether the node has the values of all secrets and configs that a container mounts.
+    pub(crate) fn has_all(&self, stack: &Stack, spec: &v1::ContainerSpec) -> bool {
+        Self::all(spec).all(|(kind, _, mount)| self.value(kind, &stack.qualify(&mount.source)).is_ok())
+    }
+
     /// Returns where a container's file is on the node, and what is mounted for it.
     fn place(&self, container: &str, kind: SecretKind, i: usize, mounted: &v1::SecretMount) -> SecretFile {
         let (name, usual) = if kind == SecretKind::Config { ("configs", CONFIGS) } else { ("secrets", SECRETS) };

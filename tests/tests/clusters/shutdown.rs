@@ -106,6 +106,32 @@ fn a_shutdown_fails_a_job_and_does_not_bring_back_what_was_removed() {
 }
 
 #[test]
+fn a_container_that_fails_before_its_turn_resumes_too() {
+    let mut site = Site::new("shutdown-crash", 1, 0).and_cluster();
+    let log = site.world.path("log");
+    fs::create_dir(&log).expect("writable");
+    // `api` crashes while its client is still stopping.
+    let api = "rm -f /log/crash; echo >>/log/starts; until [ -e /log/crash ]; do sleep 0.1; done; exit 1";
+    let web = "trap \"touch /log/crash; sleep 2; exit\" TERM; touch /log/ready; sleep 999 & wait";
+    let service = |name: &str, script: &str, more: &str| {
+        format!(
+            "{{apiVersion: warren.io/v1, kind: Service, metadata: {{name: {name}}}, spec: {{image: {}, {more} \
+             command: [sh, -c, '{script}'], restartPolicy: never, readiness: settled, volumes: ['{}:/log']}}}}",
+            image_name(),
+            log.display()
+        )
+    };
+    let manifest = [service("api", api, ""), service("web", web, "dependsOn: [api],")].join("\n---\n");
+    let _ = site.world.apply(&manifest, &["--wait"]).succeeded();
+    until("it has set its trap", || log.join("ready").exists().then_some(()));
+
+    site.shut_down(0);
+    assert!(log.join("crash").exists());
+    site.start(0, Daemon::Agent);
+    until("it runs again", || (fs::read_to_string(log.join("starts")).ok()? == "\n\n").then_some(()));
+}
+
+#[test]
 fn a_reset_gives_each_container_its_own_signal() {
     let mut world = World::with_warren("reset-signal");
     let log = world.path("log");

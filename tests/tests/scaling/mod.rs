@@ -5,7 +5,7 @@ mod sleeping;
 mod with_database;
 
 use serde_json::Value;
-use warren_tests::{Cli, free_port, run, until};
+use warren_tests::{Cli, World, free_port, run, until};
 
 /// Answers `/` with "hello", on port 80.
 pub(crate) const HTTPD: &str = "mkdir -p /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 80 -h /tmp/www";

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Error;
 use crate::{
     directory::Directory,
     session::{Departure, SessionStatus},
@@ -16,10 +17,15 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(departure: &Departure, link: &SessionStatus, directory: &Directory, order: &StopOrder) {
+pub(super) async fn run(
+    departure: &Departure,
+    link: &SessionStatus,
+    directory: &Directory,
+    order: &StopOrder,
+) -> Result<(), Error> {
     tracing::info!("the machine is shutting down; taking the node out of service");
     departure.has_begun.cancel();
-    let moves = departure.has_moved.run_until_cancelled(until_alone(link));
+    let moves = departure.moves_are_over.run_until_cancelled(until_alone(link));
     if timeout(MOVE_TIMEOUT, moves).await.is_err() {
         tracing::warn!("not all containers have moved to other nodes in time");
     }
@@ -27,8 +33,12 @@ pub(super) async fn run(departure: &Departure, link: &SessionStatus, directory: 
         // No leader tells the other nodes that this one's containers are not ready.
         directory.fall_silent();
     }
-    order.stop_all().await;
+    let given_up = order.stop_all().await;
+    if given_up > 0 {
+        return Err(Error::NotStopped(given_up));
+    }
     tracing::info!("containers stopped; they resume when the agent starts");
+    Ok(())
 }
 
 /// Returns when there has been no session for [`SESSION_TIMEOUT`].

@@ -1,16 +1,20 @@
 //! Tells the leader that the machine shuts down, and learns when the containers that can move have left (ADR 73).
 
+use std::time::Duration;
+
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 use warren_proto::v1::{self, dispatcher_client::DispatcherClient};
+
+const RETRY: Duration = Duration::from_secs(1);
 
 /// The progress of a shutdown, which outlasts sessions. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Departure {
     /// From now on, the node has the condition `shutting_down`.
     pub(crate) has_begun: CancellationToken,
-    /// The leader will move no more containers off the node.
-    pub(crate) has_moved: CancellationToken,
+    /// The leader has moved all containers that it will, or cannot move any.
+    pub(crate) moves_are_over: CancellationToken,
 }
 
 impl Departure {
@@ -21,10 +25,15 @@ impl Departure {
 
     pub(super) async fn await_moves(self, mut dispatcher: DispatcherClient<Channel>, node_id: String) {
         self.has_begun.cancelled().await;
-        // A leader of an earlier release lacks the call, and moves nothing.
-        if let Err(status) = dispatcher.await_moves(v1::AwaitMovesRequest { node_id }).await {
-            tracing::info!(why = status.message(), "not waiting for containers to move to other nodes");
+        while let Err(status) = dispatcher.await_moves(v1::AwaitMovesRequest { node_id: node_id.clone() }).await {
+            if !matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown) {
+                // A leader of an earlier release lacks the call.
+                tracing::info!(why = status.message(), "not waiting for containers to move to other nodes");
+                break;
+            }
+            // If the leader has changed, the session ends meanwhile, and the next one asks again.
+            tokio::time::sleep(RETRY).await;
         }
-        self.has_moved.cancel();
+        self.moves_are_over.cancel();
     }
 }

@@ -21,7 +21,7 @@ struct Entries {
     exits: BTreeMap<String, i32>,
     /// Why containers are being stopped although their desired state is running.
     failing: BTreeMap<String, String>,
-    /// The containers that were stopped for a shutdown. Their state is the one that they had before.
+    /// The containers that were stopped for a shutdown. Their statuses do not say that they have ended.
     suspended: BTreeSet<String>,
     /// Traces of containers' starts, as `traceparent`.
     traces: BTreeMap<String, String>,

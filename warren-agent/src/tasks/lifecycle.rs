@@ -216,7 +216,7 @@ impl Lifecycle {
                 actions
             }
             (Phase::Running | Phase::Draining, Event::Exited(code)) => match self.shutdown.take() {
-                // What it depends on may have stopped on another machine.
+                // One that has completed need not run again.
                 Some(ending) if code != 0 => self.end(ending),
                 _ => self.end(Ending::Exited(code)),
             },

@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use tokio::sync::watch;
@@ -16,6 +19,7 @@ pub(crate) struct StopOrder {
     has_begun: CancellationToken,
     /// The qualified name of each container's service, by the number of its place.
     remaining: Arc<watch::Sender<BTreeMap<u64, String>>>,
+    given_up: Arc<AtomicUsize>,
 }
 
 /// A container's place in the order. Others wait for the container until this is dropped.
@@ -27,11 +31,17 @@ pub(super) struct Place {
 }
 
 impl StopOrder {
-    /// Gives each container its turn, and waits until none remains.
-    pub(crate) async fn stop_all(&self) {
+    /// Gives each container its turn, and waits until none remains. Returns how many were given up.
+    pub(crate) async fn stop_all(&self) -> usize {
         self.has_begun.cancel();
         // Never closed: `self` has the sender.
         let _ = self.remaining.subscribe().wait_for(BTreeMap::is_empty).await;
+        self.given_up.load(Ordering::SeqCst)
+    }
+
+    /// Whether the containers are being stopped.
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun.is_cancelled()
     }
 
     /// Adds a container of a service.
@@ -63,6 +73,11 @@ impl Place {
         };
         let has_no_clients = |remaining: &BTreeMap<u64, String>| !remaining.values().any(|it| clients.contains(it));
         let _ = self.order.remaining.subscribe().wait_for(has_no_clients).await;
+    }
+
+    /// Lets the others go on, although the container may still run.
+    pub(super) fn give_up(self) {
+        self.order.given_up.fetch_add(1, Ordering::SeqCst);
     }
 }
 

@@ -399,7 +399,7 @@ impl Worker {
             }
             let has_started = matches!(event, Event::Started(Ok(())));
             let had_ended = self.lifecycle.ending().is_some();
-            actions = self.lifecycle.on(event);
+            actions = self.handle(event);
             if !had_ended && let Some(ending) = self.lifecycle.ending() {
                 self.trace_ending(ending);
                 end_trace(&self.starting);

@@ -7,7 +7,12 @@ use warren_manager_state::{
     ids::NodeId,
 };
 
-use crate::{Standing, plan::Moment, scheduler::Placements, view::ServiceView};
+use crate::{
+    Standing,
+    plan::Moment,
+    scheduler::Placements,
+    view::{ServiceView, is_successor},
+};
 
 /// Whether a node that is shutting down still has containers that are on their way to other nodes.
 pub fn has_moving(state: &State, node: &NodeId, standing: &dyn Fn(&NodeId) -> Standing, moment: Moment) -> bool {
@@ -15,8 +20,8 @@ pub fn has_moving(state: &State, node: &NodeId, standing: &dyn Fn(&NodeId) -> St
         let Some(service) = state.service(&container.service) else { return false };
         // A service's containers move in turns, so one that finds no room or fails holds up the others.
         let is_stuck = state.containers_of(&service.id).any(|other| {
-            let is_successor = other.slot == container.slot && other.creation_order() > container.creation_order();
-            other.status.state == ContainerState::Pending || (is_successor && other.status.state.is_failure())
+            let state = other.status.state;
+            state == ContainerState::Pending || (is_successor(other, container) && state.is_failure())
         });
         !is_stuck && ServiceView::new(service, state, standing, moment).moves_for_shutdown(container)
     };

@@ -3,7 +3,7 @@
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Availability, Change, Constraint, Container, DRAINING, Desired, Node, SCHEMA_18, Service, State, duration,
+    Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, Service, State, duration,
     ids::NodeId,
 };
 use warren_proto::v1::MountType;
@@ -17,6 +17,20 @@ use crate::{Health, Standing};
 /// Whether a node is eligible for containers with these constraints, regardless of its health and load.
 pub fn is_eligible(node: &Node, constraints: &[Constraint]) -> bool {
     node.availability != Availability::Drained && constraints.iter().all(|constraint| constraint.allows(node))
+}
+
+/// Whether a container was created later than another one of its service, in the same slot.
+pub(super) fn is_successor(later: &Container, earlier: &Container) -> bool {
+    (later.slot, &later.pinned) == (earlier.slot, &earlier.pinned) && later.creation_order() > earlier.creation_order()
+}
+
+/// Whether a container may have written to mounts that other nodes lack.
+fn may_have_data(container: &Container) -> bool {
+    container.revision.spec.mounts.iter().any(|mount| match mount.r#type() {
+        MountType::Tmpfs => false,
+        MountType::Files => !container.status.written_copies.is_empty(),
+        MountType::Volume | MountType::Bind | MountType::Unspecified => !mount.read_only,
+    })
 }
 
 /// A service that is being reconciled, with cached information about the nodes.
@@ -119,21 +133,35 @@ impl<'a> ServiceView<'a> {
     }
 
     /// Whether a container moves because its node is shutting down (ADR 73). It would be replaced anyway once the node
-    /// is down, and its clients would fail until then. One that may have data on the node stays, and resumes there.
+    /// is down, and its clients would fail until then. All others stay, and resume on the node.
     pub(super) fn moves_for_shutdown(&self, container: &Container) -> bool {
         let is_shutting_down = |node: &NodeId| (self.standing)(node).is_shutting_down;
-        if !container.node.as_ref().is_some_and(is_shutting_down) || !container.status.serves() {
+        if !container.node.as_ref().is_some_and(is_shutting_down) {
             return false;
         }
-        let spec = &container.revision.spec;
-        let may_have_data = spec.mounts.iter().any(|mount| match mount.r#type() {
-            MountType::Tmpfs => false,
-            MountType::Files => !container.status.written_copies.is_empty(),
-            MountType::Volume | MountType::Bind | MountType::Unspecified => !mount.read_only,
-        });
-        let is_tied_to_node = container.pinned.is_some() || !spec.network_of.is_empty();
-        let waits_for_node = !duration(&self.service.spec.lost_after.unwrap_or_default()).is_zero();
-        !may_have_data && !is_tied_to_node && !waits_for_node && self.is_taken_somewhere()
+        if !container.status.serves() {
+            // The node has stopped waiting for the move. A successor that is starting goes on.
+            let mut others = self.state.containers_of(&self.service.id);
+            return others.any(|other| is_successor(other, container) && other.is_live() && other.node.is_some());
+        }
+        !may_have_data(container)
+            && !self.is_tied_to_node(container)
+            && self.starts_first()
+            && self.is_taken_somewhere()
+    }
+
+    fn is_tied_to_node(&self, container: &Container) -> bool {
+        let Service { stack, spec, .. } = &**self.service;
+        let shares_network =
+            !spec.container.network_of.is_empty() || self.state.guests_of(stack, &spec.name).count() > 0;
+        let waits_for_node = !duration(&spec.lost_after.unwrap_or_default()).is_zero();
+        container.pinned.is_some() || spec.mode == Mode::Job || shares_network || waits_for_node
+    }
+
+    /// Whether a new container can start before the one that it replaces is stopped.
+    fn starts_first(&self) -> bool {
+        let may_overlap = self.state.stops_first(&self.service.stack, &self.service.spec).is_none();
+        self.service.spec.update_policy().bounds(1, may_overlap).surge > 0
     }
 
     /// Whether a container is being drained or stopped on a node that is not down.

@@ -83,14 +83,23 @@ impl Answers {
     fn begin(&self, name: String) -> io::Result<Lookup> {
         let (sender, outcome) = watch::channel(None);
         let answers = self.clone();
+        let began = Instant::now();
         // Not one of tokio's threads, for which a program would wait at its exit.
         thread::Builder::new().name("lookup".to_owned()).spawn(move || {
             let outcome = (answers.resolve)(&name).map_err(Arc::new);
-            let previous = outcome.clone().ok().map(|addresses| (addresses, Instant::now()));
-            answers.names().insert(name, KnownName { previous, pending: None });
+            let mut names = answers.names();
+            let known = names.entry(name).or_default();
+            known.pending = None;
+            match &outcome {
+                Ok(addresses) => known.previous = Some((addresses.clone(), Instant::now())),
+                // A name server has said that the name is gone. A slow failure is one of the name servers.
+                Err(_) if began.elapsed() < PATIENCE => known.previous = None,
+                Err(_) => {}
+            }
+            drop(names);
             sender.send_replace(Some(outcome));
         })?;
-        Ok(Lookup { began: Instant::now(), outcome })
+        Ok(Lookup { began, outcome })
     }
 }
 

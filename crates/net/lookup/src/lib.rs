@@ -13,9 +13,9 @@ use std::{
     time::Duration,
 };
 
-use futures::future::select_ok;
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::timeout};
 
 use answers::Answers;
 
@@ -57,18 +57,19 @@ pub async fn host_and_port(address: &str) -> io::Result<Vec<SocketAddr>> {
 ///
 /// The last failure, when all have failed.
 pub async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    if addresses.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));
+    let mut untried = addresses.iter().copied();
+    let mut attempts = FuturesUnordered::new();
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    loop {
+        attempts.extend(untried.next().map(TcpStream::connect));
+        match timeout(ATTEMPT_DELAY, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            // These go on beside the next one.
+            Err(_) => {}
+        }
     }
-    let attempts = addresses.iter().zip(0..).map(|(&address, position)| {
-        Box::pin(async move {
-            if position > 0 {
-                tokio::time::sleep(ATTEMPT_DELAY * position).await;
-            }
-            TcpStream::connect(address).await
-        })
-    });
-    Ok(select_ok(attempts).await?.0)
 }
 
 /// Makes an HTTP client use [`host`].
@@ -101,7 +102,7 @@ mod tests {
 
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let alive = listener.local_addr().expect("an address");
-        let connected = tokio::time::timeout(Duration::from_secs(60), connect(&[silent, alive])).await;
+        let connected = timeout(Duration::from_secs(60), connect(&[silent, alive])).await;
         assert_eq!(connected.expect("in time").expect("connected").peer_addr().expect("a peer"), alive);
     }
 }

@@ -33,7 +33,7 @@ services:
     healthcheck: {test: "pg_isready -h localhost", interval: 30s, timeout: 1m, start_period: 10m}
   slow:
     image: REGISTRY/guestbook:1
-    command: sh -c 'trap "sleep 30; echo INT >>/signals/slow; exit" INT; sleep 9999 & wait'
+    command: sh -c 'trap "sleep 45; echo INT >>/signals/slow; exit" INT; sleep 9999 & wait'
     stop_signal: SIGINT
     stop_grace_period: 2m
     volumes: ["signals:/signals"]
@@ -181,7 +181,7 @@ fn a_project_outlives_an_upgrade_restarts_and_reboots_until_a_purge() {
 
     // Nothing is pulled after a boot. The service `slow` takes longer than systemd would wait.
     drop(registry);
-    server.write("/etc/systemd/system/warren-agent.service.d/short.conf", "[Service]\nTimeoutStopSec=25\n");
+    server.write("/etc/systemd/system/warren-.service.d/short.conf", "[Service]\nTimeoutStopSec=40\n");
     server.run("systemctl daemon-reload");
     server.reboot();
     check_reboots(&server, &guests, 1);
@@ -191,7 +191,7 @@ fn a_project_outlives_an_upgrade_restarts_and_reboots_until_a_purge() {
     check_reboots(&server, &guests, 2);
 
     let left = server.run(
-        "rm -r /etc/systemd/system/warren-agent.service.d; apt-get purge --yes warren >&2
+        "rm -r /etc/systemd/system/warren-.service.d; apt-get purge --yes warren >&2
          pgrep --list-full 'warren|postgres|httpd' || :; grep warren /proc/self/mountinfo || :
          nft list tables; systemctl list-units --no-legend 'warren*'; ip -oneline link | grep -v ': lo:\\|: en' || :
          find /run /var/lib /etc /sys/fs/bpf /sys/fs/cgroup -maxdepth 3 -name '*warren*' -not -path '*/containerd/*'",

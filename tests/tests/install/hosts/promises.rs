@@ -76,9 +76,9 @@ impl<'a> Node<'a> {
         assert_eq!(self.exec("plain", fork), "");
         assert_eq!(self.exec("plain", "cat /sys/fs/cgroup/pids.max; ulimit -n; ulimit -c"), "4096\n1024\n0\n");
 
-        // Log writers have a quarter of the only core.
+        // Log writers have half a core at least.
         let writers = self.server.run("cd /sys/fs/cgroup/warren-logs; cat cpu.max; wc -l <cgroup.procs");
-        assert_eq!(writers, format!("25000 100000\n{}\n", SERVICES.len()));
+        assert_eq!(writers, format!("50000 100000\n{}\n", SERVICES.len()));
     }
 
     fn check_reservations(&self) {

@@ -93,7 +93,7 @@ impl ClusterNames {
             selected.retain(|pod| service.selector.iter().all(|label| pod.labels.contains(label)));
             let may_lead_outside = service.selector.is_empty() && (slices.is_none() || sliced.contains_key(key));
             if selected.is_empty() && may_lead_outside {
-                // It lacks no pod, as one for a database outside the cluster.
+                // Its endpoints may be outside the cluster, so `why` must not say that it has no pod.
                 next.owners.extend(service.addresses.iter().map(|address| (*address, key.clone())));
                 continue;
             }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1::{self, ContainerState};
 
-use super::{DRAIN, Ending, Event, RETRY, Worker};
+use super::{Action, DRAIN, Ending, Event, RETRY, Worker};
 use crate::{directory::Tables, lease};
 
 /// Why a container is not ready from its drain until it has resumed.
@@ -21,23 +21,45 @@ impl Worker {
     /// Gives the container a place in the order of a shutdown, until the result is dropped.
     pub(super) fn follow_shutdown(&self) -> AbortOnDropHandle<()> {
         let place = self.shared.stop_order.enter(self.service());
-        let ending = match &self.assignment {
-            Some(assignment) if assignment.at_most_once() => Ending::Failed("its node has shut down".to_owned()),
-            _ => Ending::Suspended,
-        };
+        let shutdown = self.shutdown_event();
         let (shared, sender, removing) = (Arc::clone(&self.shared), self.sender.clone(), self.removing.clone());
         let (id, service, stop_timeout) = (self.id.clone(), self.service().to_owned(), self.stop.timeout);
         AbortOnDropHandle::new(tokio::spawn(async move {
             place.turn(&shared.directory).await;
             tracing::info!(container = id, service, "stopping a container for the shutdown");
             // If the worker has finished, there is nothing to stop.
-            let _ = sender.send(Event::Shutdown(ending));
+            let _ = sender.send(shutdown);
             removing.cancel();
 
             let drain = DRAIN + drain_delay(&shared.directory.tables().borrow(), &service);
             tokio::time::sleep(drain + stop_timeout + CLEANUP_TIMEOUT).await;
             tracing::warn!(container = id, service, "a container was not removed in time; the shutdown goes on");
+            place.give_up();
         }))
+    }
+
+    fn shutdown_event(&self) -> Event {
+        Event::Shutdown(match &self.assignment {
+            Some(assignment) if assignment.at_most_once() => Ending::Failed("its node has shut down".to_owned()),
+            _ => Ending::Suspended,
+        })
+    }
+
+    /// Passes an event to the state machine. During a shutdown, a container that fails before its turn is suspended
+    /// too: what it depends on may have stopped on another machine.
+    pub(super) fn handle(&mut self, event: Event) -> Vec<Action> {
+        if !self.shared.stop_order.has_begun() {
+            return self.lifecycle.on(event);
+        }
+        match event {
+            Event::Unhealthy(_) => self.lifecycle.on(self.shutdown_event()),
+            Event::Exited(_) => {
+                // Nothing is left to drain.
+                let _ = self.lifecycle.on(self.shutdown_event());
+                self.lifecycle.on(event)
+            }
+            event => self.lifecycle.on(event),
+        }
     }
 
     /// Returns how much longer than usual the container drains.
@@ -53,6 +75,7 @@ impl Worker {
     pub(super) fn report_suspension(&self) {
         self.shared.board.set_suspended(&self.id, true);
         self.note(|status| {
+            // One that was only just assigned has no state yet.
             status.set_state(status.state().max(ContainerState::Preparing));
             status.pid = 0;
             status.downloading = false;
@@ -81,10 +104,15 @@ impl Worker {
     /// Waits until a manager has confirmed the assignments, or none has answered for a while. The container may have
     /// been replaced while its node was down.
     async fn wait_for_assignments(&self) {
-        let may_run_twice = !self.assignment.as_ref().is_some_and(lease::can_move);
+        let needs_manager = self.assignment.as_ref().is_some_and(|assignment| {
+            let must_never_run_twice = lease::can_move(assignment);
+            let lacks_secrets =
+                assignment.spec.as_ref().is_some_and(|spec| !self.shared.secrets.has_all(&self.stack(), spec));
+            must_never_run_twice || lacks_secrets
+        });
         tokio::select! {
             () = self.shared.has_assignments.cancelled() => {}
-            () = self.shared.has_been_alone.cancelled(), if may_run_twice => {}
+            () = self.shared.has_been_alone.cancelled(), if !needs_manager => {}
         }
     }
 
