@@ -63,7 +63,7 @@ enum Command {
     /// Asks the running agent.
     Top(top::TopArguments),
     /// Take this node out of service and stop its containers in order, before the machine shuts down. They start again
-    /// with the agent. Stop the agent first, and give this command its settings. Not needed under systemd.
+    /// with the agent. Takes the options of `run`. Stop the agent first. Not needed under systemd.
     #[command(mut_args(|argument| argument.hide(true)))]
     Shutdown(Box<AgentArguments>),
     /// Remove what the agent has set up on this machine: containers, network, eBPF programs, secrets and cgroups.

@@ -64,6 +64,7 @@ fn containers_stop_and_resume_in_order_with_and_without_a_manager() {
         assert_eq!(events(), format!("{before}{STARTS}"));
     };
     let first = ids(&site);
+    let _ = site.world.warren_line("container exec db-1 -- touch /tmp/written").succeeded();
 
     site.shut_down(0);
     assert_eq!(events(), [STARTS, STOPS].concat());
@@ -82,6 +83,7 @@ fn containers_stop_and_resume_in_order_with_and_without_a_manager() {
         (site.world.warren_line("cluster health").code == 0).then_some(())
     });
     assert_eq!(ids(&site), first, "they are the same containers");
+    let _ = site.world.warren_line("container exec db-1 -- ls /tmp/written").succeeded();
     assert_eq!(containers(&site, "web")[0]["status"]["restarts"].as_u64().unwrap_or_default(), 0);
 }
 
@@ -129,6 +131,16 @@ fn a_container_that_fails_before_its_turn_resumes_too() {
     assert!(log.join("crash").exists());
     site.start(0, Daemon::Agent);
     until("it runs again", || (fs::read_to_string(log.join("starts")).ok()? == "\n\n").then_some(()));
+}
+
+#[test]
+fn a_node_without_containers_leaves_service_too_and_is_not_taken_for_crashed() {
+    let mut site = Site::new("shutdown-empty", 1, 1).and_cluster();
+    site.shut_down(1);
+    assert!(site.world.warren_line("node ls").succeeded().contains("shutting_down"));
+    until("it is down", || site.world.warren_line("problems").stdout.contains("it has shut down").then_some(()));
+    site.start(1, Daemon::Agent);
+    site.wait_for_nodes(0, "READY", 2);
 }
 
 #[test]

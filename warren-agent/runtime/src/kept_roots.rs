@@ -22,12 +22,9 @@ pub(super) fn labels(key: &str) -> HashMap<String, String> {
 }
 
 impl Containerd {
-    /// Whether an earlier container has left a snapshot to take over. One of another image is removed: the tag of an
-    /// imported image has moved, and the configuration of the new one may not fit it.
+    /// Whether an earlier container, or this one before a shutdown, has left a snapshot to take over. One of another image
+    /// is removed: the tag of an imported image has moved, and the configuration of the new one may not fit it.
     pub(super) async fn reclaim_root(&self, key: &str, parent: &str) -> Result<bool, Error> {
-        if !key.starts_with(PREFIX) {
-            return Ok(false);
-        }
         let request =
             self.request(snap::StatSnapshotRequest { snapshotter: SNAPSHOTTER.to_owned(), key: key.to_owned() });
         match self.client().snapshots().stat(request).await {

@@ -171,12 +171,21 @@ impl Containerd {
             snapshot_key: rootfs.key.clone(),
             ..Default::default()
         };
-        let create = self.request(api::CreateContainerRequest { container: Some(container) });
+        let create = self.request(api::CreateContainerRequest { container: Some(container.clone()) });
         match self.client().containers().create(create).await {
             Ok(_) => Ok(()),
-            Err(status) if status.code() == Code::AlreadyExists => Ok(()),
+            Err(status) if status.code() == Code::AlreadyExists => self.update_record(container).await,
             Err(status) => Err(Error::call("creating a container")(status)),
         }
+    }
+
+    /// Brings the record up to date that an interrupted attempt or a shutdown has left. The numbers of devices, for
+    /// example, may have changed with a reboot.
+    async fn update_record(&self, container: api::Container) -> Result<(), Error> {
+        let mut update = api::UpdateContainerRequest { container: Some(container), update_mask: None };
+        update.update_mask.get_or_insert_default().paths = ["spec", "labels", "image"].map(str::to_owned).into();
+        let updated = self.client().containers().update(self.request(update)).await;
+        updated.map(drop).map_err(Error::call("updating a container"))
     }
 
     /// Returns the mounts of a container's files.

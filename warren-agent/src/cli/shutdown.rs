@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::AgentArguments;
-use crate::{agent, membership, node, runtime};
+use crate::{agent, membership, node, runtime, tasks::Cache};
 
 pub(super) async fn run(arguments: &AgentArguments) -> anyhow::Result<()> {
     ensure!(rustix::process::geteuid().is_root(), agent::Error::NotRoot);
@@ -14,10 +14,12 @@ pub(super) async fn run(arguments: &AgentArguments) -> anyhow::Result<()> {
     }
     drop(node::lock(&options.data_dir).await.context("stop the agent first")?);
 
-    // Under systemd, the agent has usually stopped them already.
+    // Under systemd, the agent has usually stopped them already. A node without containers must still be taken out of
+    // service.
     let containerd = runtime::connect(&options.containerd_socket, &options.containerd_namespace).await?;
-    if containerd.containers().await?.iter().all(|container| container.task.is_none()) {
-        println!("no container runs");
+    let has_suspended = Cache::open(&options.data_dir.join("containers"))?.load().iter().any(|it| it.is_suspended);
+    if has_suspended && containerd.containers().await?.iter().all(|container| container.task.is_none()) {
+        println!("the containers are stopped already");
         return Ok(());
     }
     let signals = arguments.telemetry.start(&agent::identity(&options.data_dir))?;

@@ -17,6 +17,7 @@ use warren_proto::v1;
 
 pub(crate) use conditions::Conditions;
 pub(crate) use conditions::RESTIC_MISSING;
+pub(crate) use conditions::SHUTTING_DOWN;
 pub use conditions::{CONDITIONS, Condition};
 pub use warren_manager_planner::{Health, Standing};
 
@@ -283,15 +284,15 @@ impl Liveness {
         self.heartbeats().conditions.get(node).map_or(0, Conditions::shift)
     }
 
-    /// Returns a node's conditions, sorted by type; none if the node is not reachable.
+    /// Returns a node's conditions, sorted by type. Of a node that is not reachable, only `shutting_down` still holds.
     #[must_use]
     pub fn conditions(&self, node: &NodeId) -> Vec<Condition> {
         let heartbeats = self.heartbeats();
-        if !heartbeats.standing(node, Instant::now()).health.is_reachable() {
-            return Vec::new();
-        }
         let mut all =
             heartbeats.conditions.get(node).map(|conditions| conditions.all(Instant::now())).unwrap_or_default();
+        if !heartbeats.standing(node, Instant::now()).health.is_reachable() {
+            all.retain(|condition| condition.kind == SHUTTING_DOWN);
+        }
         all.retain(|condition| condition.kind != RESTIC_MISSING || self.needs_restic.load(Ordering::Relaxed));
         all
     }

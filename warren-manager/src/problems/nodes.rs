@@ -5,7 +5,7 @@ use warren_proto::v1::{self, Problem, Severity};
 use super::{problem::ProblemSubject, section::Section};
 use crate::{
     admission::ports,
-    control::liveness::{CONDITIONS, Condition, Health},
+    control::liveness::{CONDITIONS, Condition, Health, SHUTTING_DOWN},
     ids::NodeId,
     messages::convert,
     state::{Node, State},
@@ -23,11 +23,18 @@ pub(super) fn section(
     let mut unknown = 0;
     let mut problems = Vec::new();
     for node in state.nodes() {
+        let mut conditions = conditions(&node.id);
         match health(&node.id) {
             Health::Ready => ready += 1,
             Health::Unknown => unknown += 1,
             // One of its conditions says why.
             Health::NotReady => {}
+            Health::Down if conditions.iter().any(|condition| condition.kind == SHUTTING_DOWN) => {
+                conditions.clear();
+                let subject = ProblemSubject::node(node).advise("wait for its reboot, or start it");
+                let message = format!("{} is down: it has shut down", node.description.hostname);
+                problems.push(subject.has("node_down", Severity::Critical, message));
+            }
             other => {
                 let subject = ProblemSubject::node(node)
                     .advise("check its power and link, and run `journalctl -u warren-agent` there");
@@ -37,7 +44,7 @@ pub(super) fn section(
                 problems.push(subject.has(&format!("node_{}", other.name()), severity, message));
             }
         }
-        problems.extend(conditions(&node.id).iter().map(|condition| of_condition(node, condition)));
+        problems.extend(conditions.iter().map(|condition| of_condition(node, condition)));
     }
     problems.sort_by(|a, b| a.message.cmp(&b.message));
     let not_yet = if unknown == 0 { String::new() } else { format!(", {unknown} not heard from yet") };

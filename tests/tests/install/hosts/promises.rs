@@ -11,7 +11,7 @@ const WORKER: &str = "trap exit TERM; while :; do while [ -e /tmp/spin ]; do :; 
 /// The services, each with its `resources`.
 const SERVICES: [(&str, &str); 4] = [
     ("plain", "{}"),
-    ("quarter", "{reservations: {cpus: 0.25, memory: 150M}}"),
+    ("quarter", "{reservations: {cpus: 0.25, memory: 110M}}"),
     ("more", "{reservations: {cpus: 0.7}}"),
     ("limited", "{limits: {cpus: 0.2, memory: 50M}, pids: 20}"),
 ];
@@ -69,7 +69,9 @@ impl<'a> Node<'a> {
         let hoard = "dd if=/dev/zero of=/dev/null bs=80M count=1 2>/dev/null; echo $?";
         assert!(self.exec("limited", hoard).ends_with("137\n"));
         assert_eq!(self.exec("plain", hoard), "0\n");
-        assert_eq!(self.server.metrics().sum("warren_container_oom_kills_total", &["service=\"plain\""]), 0.0);
+        assert!(self.server.metrics().sum("warren_container_oom_kills_total", &["service=\"limited\""]) >= 1.0);
+        // Not containerd's, by which the kernel would kill the agent first.
+        assert_eq!(self.exec("plain", "cat /proc/1/oom_score_adj /proc/self/oom_score_adj"), "0\n0\n");
 
         let fork = "for i in $(seq 30); do sleep 5 & done; wait";
         assert!(self.exec("limited", fork).contains("can't fork"));
@@ -85,7 +87,8 @@ impl<'a> Node<'a> {
         let [plain, quarter, more] = self.cpu_shares(["plain", "quarter", "more"]);
         assert!(plain > 0.1 && quarter > plain && more > quarter, "{plain} {quarter} {more}");
 
-        // Both cache a file. The kernel then reclaims the machine's memory until one has lost most of it.
+        // Both cache a file. The kernel then reclaims the machine's memory until one has lost half of it. A
+        // reservation that its container does not use would protect the other.
         for service in ["quarter", "plain"] {
             assert_eq!(self.exec(service, "head -c 100000000 /dev/zero >/tmp/file; sync"), "");
         }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Event, RETRY, SIGKILL, Worker, prepare::retry};
+use super::{Ending, Event, RETRY, SIGKILL, Worker, prepare::retry};
 use crate::runtime;
 
 /// How long the client of an ended container may take to learn its exit code.
@@ -74,7 +74,11 @@ impl Worker {
             let cleaned = match deleted {
                 Ok(()) => {
                     self.kill_stray_shim().await;
-                    self.shared.containerd.remove_container(&self.id).await
+                    match self.lifecycle.ending() {
+                        // Its record keeps its files and its image until it resumes.
+                        Some(Ending::Suspended) => Ok(()),
+                        _ => self.shared.containerd.remove_container(&self.id).await,
+                    }
                 }
                 Err(error) => {
                     // A task that was created and never started must be killed first.

@@ -25,7 +25,8 @@ const MAX_PATHS: usize = 512;
 
 const CLOCK_SKEWED: &str = "clock_skewed";
 const REPORTS_REFUSED: &str = "reports_refused";
-const SHUTTING_DOWN: &str = "shutting_down";
+/// Also shown while the node is down, as the reason for that.
+pub(crate) const SHUTTING_DOWN: &str = "shutting_down";
 /// Shown only while backups are on.
 pub(crate) const RESTIC_MISSING: &str = "restic_missing";
 /// How long `reports_refused` is shown after the last rejected report.
