@@ -500,7 +500,10 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         // The agent ends the call when it has waited long enough.
         while *self.leads.borrow() {
             let moment = self.moment(self.store.now());
-            if standing(&node).is_shutting_down && !drain::has_moving(&self.store.view(), &node, &standing, moment) {
+            if !standing(&node).is_shutting_down {
+                return Err(Status::failed_precondition("the node has not reported that it is shutting down"));
+            }
+            if !drain::has_moving(&self.store.view(), &node, &standing, moment) {
                 return Ok(Response::new(v1::AwaitMovesResponse {}));
             }
             tokio::time::sleep(MOVES_POLL_INTERVAL).await;

@@ -35,7 +35,7 @@ test ! -e /run/warren-agent.service.pid || fail "an installation starts the agen
 warren --version
 warren-agent --version
 warren-manager --version
-systemd-analyze verify warren-manager.service warren-agent.service warren-observe.service
+systemd-analyze verify warren-manager.service warren-agent.service warren-observe.service warren-shutdown.service
 for page in warren warren-agent warren-manager warren-service-create; do
     test -s "/usr/share/man/man1/$page.1.gz" || test -s "/usr/share/man/man1/$page.1"
 done

@@ -6,7 +6,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, transport::Channel};
 use warren_proto::v1::{self, dispatcher_client::DispatcherClient};
 
-const RETRY: Duration = Duration::from_secs(1);
+/// The node's condition is still on its way, or the leader has changed. Then the session ends, and the next one asks.
+const RETRIED: [Code; 4] = [Code::FailedPrecondition, Code::Unavailable, Code::Cancelled, Code::Unknown];
+const RETRY: Duration = Duration::from_millis(250);
 
 /// The progress of a shutdown, which outlasts sessions. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -26,12 +28,11 @@ impl Departure {
     pub(super) async fn await_moves(self, mut dispatcher: DispatcherClient<Channel>, node_id: String) {
         self.has_begun.cancelled().await;
         while let Err(status) = dispatcher.await_moves(v1::AwaitMovesRequest { node_id: node_id.clone() }).await {
-            if !matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown) {
+            if !RETRIED.contains(&status.code()) {
                 // A leader of an earlier release lacks the call.
                 tracing::info!(why = status.message(), "not waiting for containers to move to other nodes");
                 break;
             }
-            // If the leader has changed, the session ends meanwhile, and the next one asks again.
             tokio::time::sleep(RETRY).await;
         }
         self.moves_are_over.cancel();
