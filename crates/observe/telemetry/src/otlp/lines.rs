@@ -32,7 +32,7 @@ use crate::{
 const MAX_PARTS: usize = 16;
 
 /// A line, with the time at which it was written.
-type Line = (SystemTime, LogLine);
+type TimedLine = (SystemTime, LogLine);
 
 /// Lines of one container.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ impl LineExporter {
         }
     }
 
-    fn encode(&self, container: &ContainerLines, lines: &[Line]) -> ResourceLogs {
+    fn encode(&self, container: &ContainerLines, lines: &[TimedLine]) -> ResourceLogs {
         let workload = WorkloadName::parse(&container.service);
         let (image, tag) = split_image(&container.image);
         let mut attributes = resources::of_workload(&self.node, workload, None);
@@ -150,7 +150,7 @@ impl LineExporter {
 }
 
 /// Returns what each container has of these positions among all lines of a batch.
-fn slices(batch: &[ContainerLines], part: Range<usize>) -> impl Iterator<Item = (&ContainerLines, &[Line])> {
+fn slices(batch: &[ContainerLines], part: Range<usize>) -> impl Iterator<Item = (&ContainerLines, &[TimedLine])> {
     let mut first = 0;
     batch.iter().filter_map(move |container| {
         let own = |position: usize| position.saturating_sub(first).min(container.lines.len());
