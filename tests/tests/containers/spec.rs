@@ -171,9 +171,9 @@ fn limits_and_reservations_reach_the_kernel() {
     assert_eq!(inside.cgroup(&world, "pids", "pids.max", "pids.max"), "20");
     let quota = inside.cgroup(&world, "cpu", "cpu.cfs_quota_us", "cpu.max");
     assert!(quota == "50000" || quota == "50000 100000", "{quota}");
-    // A quarter of a CPU is 256 shares, which runc converts to a weight of 10 for cgroup v2, or 35 from version 1.3.2.
+    // A quarter more than without a reservation, under cgroup v1 or v2.
     let weight = inside.cgroup(&world, "cpu", "cpu.shares", "cpu.weight");
-    assert!(["256", "10", "35"].contains(&weight.as_str()), "{weight}");
+    assert!(["1280", "125"].contains(&weight.as_str()), "{weight}");
     let (_, said) = inside.shell(&world, "for i in $(seq 30); do sleep 5 & done; echo all");
     assert!(!said.contains("all"), "30 processes started under a limit of 20: {said}");
 }
