@@ -89,11 +89,17 @@ impl Execution {
     pub async fn start(&self) -> Result<(), Error> {
         let request = api::StartRequest { container_id: self.container.clone(), exec_id: self.id.clone() };
         let request = self.containerd.request(request);
-        if let Err(status) = self.containerd.client().tasks().start(request).await {
-            self.delete().await;
-            return Err(Error::call("starting a process")(status));
+        match self.containerd.client().tasks().start(request).await {
+            Ok(started) => {
+                let process = started.into_inner().pid;
+                tokio::task::spawn_blocking(move || crate::oom_score::unprotect(process));
+                Ok(())
+            }
+            Err(status) => {
+                self.delete().await;
+                Err(Error::call("starting a process")(status))
+            }
         }
-        Ok(())
     }
 
     /// Waits for the process to exit and returns its exit code.

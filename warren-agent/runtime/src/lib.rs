@@ -19,6 +19,7 @@ mod keyed;
 mod layers;
 mod manifest;
 mod oci_runtime;
+mod oom_score;
 mod pull;
 mod rootfs;
 mod spec;

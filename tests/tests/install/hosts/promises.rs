@@ -66,12 +66,14 @@ impl<'a> Node<'a> {
         let [limited] = self.cpu_shares(["limited"]);
         assert!((0.1..0.25).contains(&limited), "{limited}");
 
-        let hoard = "dd if=/dev/zero of=/dev/null bs=80M count=1 2>/dev/null; echo $?";
+        let hoard = "sleep 2; dd if=/dev/zero of=/dev/null bs=80M count=1 2>/dev/null; echo $?";
         assert!(self.exec("limited", hoard).ends_with("137\n"));
         assert_eq!(self.exec("plain", hoard), "0\n");
         assert!(self.server.metrics().sum("warren_container_oom_kills_total", &["service=\"limited\""]) >= 1.0);
         // Not containerd's, by which the kernel would kill the agent first.
-        assert_eq!(self.exec("plain", "cat /proc/1/oom_score_adj /proc/self/oom_score_adj"), "0\n0\n");
+        let scores = "for i in $(seq 60); do grep -q ^- /proc/$$/oom_score_adj || break; sleep 1; done
+                      cat /proc/1/oom_score_adj /proc/$$/oom_score_adj";
+        assert_eq!(self.exec("plain", scores), "0\n0\n");
 
         let fork = "for i in $(seq 30); do sleep 5 & done; wait";
         assert!(self.exec("limited", fork).contains("can't fork"));

@@ -71,18 +71,10 @@ pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &
             .capabilities(capabilities)
             .no_new_privileges(spec.no_new_privileges.unwrap_or(!spec.privileged))
             .rlimits(rlimits)
-            .oom_score_adj(oom_score_adj())
+            .oom_score_adj(crate::oom_score::of_containers())
             .build()
     };
     assembled().map_err(cannot_be_built)
-}
-
-/// Returns how readily the kernel kills a container's processes when the machine runs out of memory: like any other's.
-/// They would inherit containerd's -999, and outlast the agent and sshd. A value below the agent's own needs a
-/// capability that a nested node may lack.
-fn oom_score_adj() -> i32 {
-    let own = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
-    own.trim().parse().unwrap_or(0).max(0)
 }
 
 /// Returns the absolute working directory. That of an image may be relative. It must not be in `/proc`, which would
