@@ -89,6 +89,8 @@ impl<'a> Node<'a> {
         let [plain, quarter, more] = self.cpu_shares(["plain", "quarter", "more"]);
         assert!(plain > 0.1 && quarter > plain && more > quarter, "{plain} {quarter} {more}");
 
+        // The multi-generational LRU only defers reclaiming from a protected cgroup, which gives no certain result.
+        self.server.run("echo n >/sys/kernel/mm/lru_gen/enabled");
         // Both cache a file. The kernel then reclaims the machine's memory until one has lost half of it. A
         // reservation that its container does not use would protect the other.
         for service in ["quarter", "plain"] {
