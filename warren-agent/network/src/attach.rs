@@ -143,11 +143,12 @@ impl Network {
     pub(super) fn adopt(&self, kept: HashMap<String, KeptContainer>) {
         let mut changing = self.changing();
         for (container, KeptContainer { service, addresses }) in kept {
-            // A container that has ended is still cached with its addresses, which another one may have by now.
+            // A container that has ended is still cached with its addresses, which another one may have by now. If it
+            // counted as connected, its link would be "restored" while it starts again, and that start would fail.
             if host::exists(&self.namespace(&container)) {
                 changing.services.extend(addresses.iter().map(|address| (*address, service.clone())));
+                changing.connected.insert(container.clone());
             }
-            changing.connected.insert(container.clone());
             changing.owners.insert(container, addresses);
         }
     }

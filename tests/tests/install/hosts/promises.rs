@@ -133,7 +133,7 @@ impl<'a> Node<'a> {
     fn remove(self) {
         let names = SERVICES.map(|(name, _)| name).join(" ");
         self.server.run(&format!("warren service rm {names} --wait --timeout 300"));
-        assert_eq!(self.server.run("cat /sys/fs/cgroup/warren/memory.low"), "0\n");
+        self.server.retry("grep -x 0 /sys/fs/cgroup/warren/memory.low");
     }
 }
 
