@@ -44,7 +44,9 @@ pub(super) fn connect(client: &Attachment, to: SocketAddr) -> Option<TcpStream> 
 pub(super) fn tcp(client: &Attachment, server: &Attachment, address: IpAddr) -> Option<[TcpStream; 2]> {
     let listener = inside(&server.namespace, || TcpListener::bind("[::]:0")).expect("a port");
     let stream = connect(client, (address, listener.local_addr().expect("bound").port()).into())?;
-    Some([stream, listener.accept().expect("a connection").0])
+    listener.set_nonblocking(true).expect("a socket option");
+    let (accepted, _) = until(&format!("the connection to {address} arrives"), || listener.accept().ok());
+    Some([stream, accepted])
 }
 
 pub(super) fn udp_socket(container: &Attachment, port: u16) -> UdpSocket {
