@@ -294,6 +294,7 @@ fn prepare_process(options: &Options) -> Result<(), Error> {
     warren_connections::raise_open_files();
     warren_telemetry::keep_memory_private();
     node::limit_processes(&options.node.cgroup_parent);
+    node::protect_memory(&options.node.cgroup_parent);
     Ok(())
 }
 

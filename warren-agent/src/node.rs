@@ -155,6 +155,13 @@ pub(crate) fn limit_processes(cgroup_parent: &Path) {
     }
 }
 
+/// Lets the containers' reservations of memory take effect. A failure only logs a warning.
+pub(crate) fn protect_memory(cgroup_parent: &Path) {
+    if let Err(error) = cgroup::protect_children(cgroup_parent) {
+        tracing::warn!(%error, "reserved memory is not protected from being reclaimed");
+    }
+}
+
 /// Returns an init program for containers, if the package tini, catatonit or docker has installed one.
 #[must_use]
 pub fn init() -> Option<PathBuf> {

@@ -71,8 +71,13 @@ pub fn limit_cpu(cgroup: &Path, millis: u64) -> io::Result<()> {
 
 /// Whether no cgroup v1 hierarchy has this controller.
 pub fn is_v2(controller: &str) -> bool {
-    let root = Hierarchies::of_this_process().directory(controller, &everywhere(Path::new("/"), controller));
-    root.is_some_and(|(_, v2)| v2)
+    locate(Path::new("/"), controller).is_some_and(|(_, v2)| v2)
+}
+
+/// Returns a cgroup's directory in the hierarchy that has this controller, and whether that is v2.
+fn locate(cgroup: &Path, controller: &str) -> Option<(PathBuf, bool)> {
+    static MOUNTED: LazyLock<Hierarchies> = LazyLock::new(Hierarchies::of_this_process);
+    MOUNTED.directory(controller, &everywhere(cgroup, controller))
 }
 
 /// Protects as much of a cgroup's memory as its children protect together: under cgroup v2, they get no more than their
@@ -85,7 +90,7 @@ pub fn is_v2(controller: &str) -> bool {
 pub fn protect_children(parent: &Path) -> io::Result<()> {
     /// The last writer must have the latest sum.
     static TURN: Mutex<()> = Mutex::new(());
-    let found = Hierarchies::of_this_process().directory("memory", &everywhere(parent, "memory"));
+    let found = locate(parent, "memory");
     let Some((directory, true)) = found.filter(|(directory, _)| directory.join("memory.low").exists()) else {
         return Ok(());
     };
@@ -115,8 +120,7 @@ pub fn absence(controller: Controller) -> String {
 /// limit.
 pub fn limits_swap() -> bool {
     static LIMITS: LazyLock<bool> = LazyLock::new(|| {
-        let root = Hierarchies::of_this_process().directory("memory", &everywhere(Path::new("/"), "memory"));
-        let Some((root, v2)) = root else { return false };
+        let Some((root, v2)) = locate(Path::new("/"), "memory") else { return false };
         if !v2 {
             return root.join("memory.memsw.limit_in_bytes").exists();
         }
@@ -134,8 +138,7 @@ pub fn limits_swap() -> bool {
 ///
 /// When no hierarchy has the controller, or the kernel refuses.
 pub fn join_cpu(cgroup: &Path) -> io::Result<()> {
-    let found = Hierarchies::of_this_process().directory("cpu", &everywhere(cgroup, "cpu"));
-    let (directory, _) = found.ok_or(io::ErrorKind::NotFound)?;
+    let (directory, _) = locate(cgroup, "cpu").ok_or(io::ErrorKind::NotFound)?;
     fs::write(directory.join("cgroup.procs"), "0")
 }
 

@@ -35,7 +35,6 @@ use super::{
 };
 use crate::{
     blobs::Blobs,
-    cgroup,
     consoles::Consoles,
     directory::{Directory, Serving},
     files::ProjectFiles,
@@ -340,7 +339,6 @@ impl Worker {
                 status.addresses = self.shared.network.addresses_of(&self.id).iter().map(ToString::to_string).collect();
             }
         });
-        self.protect_memory();
         self.watch_exit();
         self.watch_writes();
         if !is_certain {
@@ -538,10 +536,8 @@ impl Worker {
     /// Brings the containers' parent cgroup up to date after one with a reservation of memory has come or gone.
     fn protect_memory(&self) {
         let reservations = self.assignment.as_ref().and_then(|assignment| assignment.resources?.reservations);
-        if reservations.is_some_and(|reserved| reserved.memory_bytes > 0)
-            && let Err(error) = cgroup::protect_children(&self.shared.node.cgroup_parent)
-        {
-            tracing::warn!(%error, "reserved memory is not protected from being reclaimed");
+        if reservations.is_some_and(|reserved| reserved.memory_bytes > 0) {
+            crate::node::protect_memory(&self.shared.node.cgroup_parent);
         }
     }
 
