@@ -473,9 +473,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<v1::RenewLeaseRequest>,
     ) -> Result<Response<v1::RenewLeaseResponse>, Status> {
-        let caller = Caller::of(&request)?.clone();
-        let node = NodeId::from(request.into_inner().node_id);
-        caller.check_node(&node)?;
+        let node = NodeId::from(request.get_ref().node_id.as_str());
+        Caller::of(&request)?.check_node(&node)?;
         // A manager that has lost the leadership fails here and cannot renew the lease: the new leader may already have
         // reassigned the node's containers.
         let state = self.store.read().await.map_err(crate::error::status)?;
@@ -493,9 +492,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<v1::AwaitMovesRequest>,
     ) -> Result<Response<v1::AwaitMovesResponse>, Status> {
-        let caller = Caller::of(&request)?.clone();
-        let node = NodeId::from(request.into_inner().node_id);
-        caller.check_node(&node)?;
+        let node = NodeId::from(request.get_ref().node_id.as_str());
+        Caller::of(&request)?.check_node(&node)?;
         let standing = |node: &NodeId| self.liveness.standing(node);
         // The agent ends the call when it has waited long enough.
         while *self.leads.borrow() {
