@@ -10,10 +10,7 @@ use std::{
 use warren_tests::{Cli as _, Registry, RegistryOptions, World, until};
 
 use super::{events, get, is, wait_asleep};
-use crate::{
-    compose::Project,
-    stacks::application::{Layer, postgres, push_images},
-};
+use crate::{compose::Project, stacks::application::push_guestbook};
 
 const COMPOSE: &str = r#"
 services:
@@ -39,11 +36,6 @@ secrets:
   db-password: {environment: PASSWORD}
 "#;
 
-const SIGN: &str = r#"#!/bin/sh
-psql -qc "INSERT INTO guests VALUES ($QUERY_STRING)" || exec printf 'Status: 500 Internal Server Error\r\n\r\n'
-printf 'Content-Length: 2\r\n\r\nok'
-"#;
-
 fn random(limit: u64) -> u64 {
     RandomState::new().hash_one(()) % limit
 }
@@ -51,11 +43,7 @@ fn random(limit: u64) -> u64 {
 fn start() -> (World, Registry) {
     let mut world = World::with_containerd("sleep-database");
     let registry = Registry::start(&world, "registry", RegistryOptions::default());
-    push_images(&world, &registry);
-    let mut layer = Layer::new();
-    layer.program(&postgres().0.join("bin/psql"), "/bin/psql");
-    layer.file("/www/cgi-bin/sign", 0o755, SIGN);
-    let _ = registry.push_with(&world.path("demo.tar"), "guestbook", "1", &[layer.finished()], |_| {});
+    push_guestbook(&world, &registry);
 
     let plain = ["--registry-plain", registry.host.as_str()];
     let mut manager = world.manager_command();

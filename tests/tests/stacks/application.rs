@@ -167,6 +167,19 @@ pub(crate) fn push_images(world: &World, registry: &Registry) {
     push("api", "1", layer, &[("Cmd", json!(["/usr/bin/api"]))]);
 }
 
+/// Pushes the application's images, and `guestbook:1`, whose `/cgi-bin/sign?N` adds a row to PostgreSQL.
+pub(crate) fn push_guestbook(world: &World, registry: &Registry) {
+    const SIGN: &str = r#"#!/bin/sh
+psql -qc "INSERT INTO guests VALUES ($QUERY_STRING)" || exec printf 'Status: 500 Internal Server Error\r\n\r\n'
+printf 'Content-Length: 2\r\n\r\nok'
+"#;
+    push_images(world, registry);
+    let mut layer = Layer::new();
+    layer.program(&postgres().0.join("bin/psql"), "/bin/psql");
+    layer.file("/www/cgi-bin/sign", 0o755, SIGN);
+    let _ = registry.push_with(&world.path("demo.tar"), "guestbook", "1", &[layer.finished()], |_| {});
+}
+
 /// Returns the application's manifest, with nginx published on `port`.
 pub(crate) fn manifest(registry: &Registry, port: u16) -> String {
     let manifest = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/application.yaml")).expect("readable");

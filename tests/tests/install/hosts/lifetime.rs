@@ -1,14 +1,14 @@
 //! A Compose project with PostgreSQL, from the installation of the last release to a purge.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+    sync::atomic::{AtomicU32, Ordering},
     thread,
 };
 
 use warren_tests::{Registry, RegistryOptions, run, until_within};
 
 use super::{ADDRESS, GATEWAY, MAX_WAIT, Server, provided};
-use crate::stacks::application::{Layer, postgres, push_images};
+use crate::stacks::application::push_guestbook;
 
 /// No service has a restart policy.
 const COMPOSE: &str = r#"
@@ -47,11 +47,6 @@ secrets:
   db-password: {file: password}
 "#;
 
-const SIGN: &str = r#"#!/bin/sh
-psql -qc "INSERT INTO guests VALUES ($QUERY_STRING)" || exec printf 'Status: 500 Internal Server Error\r\n\r\n'
-printf 'Content-Length: 2\r\n\r\nok'
-"#;
-
 const PROCESSES: &str = "pgrep --exact --oldest postgres; pgrep --exact --oldest httpd; pgrep --exact warren-ingress";
 
 /// Visitors of the project, each of whom adds a row.
@@ -73,10 +68,12 @@ impl Guests {
 
     /// Runs `disturb` under visits, none of which may fail.
     fn during(&self, disturb: impl FnOnce() + Send) {
-        let has_ended = AtomicBool::new(false);
         thread::scope(|scope| {
             let disturbance = scope.spawn(disturb);
-            while !has_ended.swap(disturbance.is_finished(), Ordering::SeqCst) {
+            let mut has_ended = false;
+            // The last visit begins after its end.
+            while !has_ended {
+                has_ended = disturbance.is_finished();
                 self.visit();
                 // The machine has one processor.
                 thread::sleep(std::time::Duration::from_secs(2));
@@ -88,11 +85,7 @@ impl Guests {
 fn deploy(server: &Server) -> Registry {
     let options = RegistryOptions { address: Some(GATEWAY), ..Default::default() };
     let registry = Registry::start(&server.world, "registry", options);
-    push_images(&server.world, &registry);
-    let mut layer = Layer::new();
-    layer.program(&postgres().0.join("bin/psql"), "/bin/psql");
-    layer.file("/www/cgi-bin/sign", 0o755, SIGN);
-    let _ = registry.push_with(&server.world.path("demo.tar"), "guestbook", "1", &[layer.finished()], |_| {});
+    push_guestbook(&server.world, &registry);
 
     for daemon in ["agent", "manager"] {
         server.write(&format!("/etc/warren/{daemon}.toml"), format!("registry_plain = ['{}']", registry.host));
