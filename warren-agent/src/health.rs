@@ -19,8 +19,9 @@ use warren_proto::v1::{self, health_check::Check};
 use warren_spec::Stack;
 use warren_telemetry::{Meters, Operations};
 
-use crate::runtime::Containerd;
+use crate::{masks::Masks, runtime::Containerd};
 pub(crate) use image::resolve;
+use output::Outputs;
 pub(crate) use pauses::Pauses;
 pub(crate) use probe::any_certificate;
 use probe::{HealthProbe, KINDS, kind, own_address};
@@ -46,8 +47,7 @@ const MAX_PERMIT_HOLD: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(crate) struct Checks {
     metrics: Operations,
-    /// Directory for the pipes of commands' output.
-    pipes: PathBuf,
+    outputs: Outputs,
     /// Permits for starting the check commands of containers that are not healthy: users or an update wait for their
     /// results.
     urgent_execs: Arc<Semaphore>,
@@ -70,7 +70,7 @@ pub(crate) struct CheckedContainer {
 }
 
 impl Checks {
-    pub(crate) fn new(meters: &Meters, pipes: PathBuf) -> Self {
+    pub(crate) fn new(meters: &Meters, pipes: PathBuf, masks: Masks) -> Self {
         // Pipes of an earlier agent process do no harm.
         let _ = std::fs::remove_dir_all(&pipes);
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -80,7 +80,7 @@ impl Checks {
         let duration = meters.exponential_histogram("warren_health_check_duration_seconds");
         Self {
             metrics: Operations::new(total, duration, "type", &KINDS),
-            pipes,
+            outputs: Outputs { pipes, masks },
             urgent_execs,
             routine_execs,
             pauses: Pauses::default(),
@@ -96,7 +96,7 @@ impl Checks {
         timeout: Duration,
         cancelled: &CancellationToken,
     ) -> Result<(), String> {
-        probe::exec(containerd, container, command, timeout, Some(&self.pipes), || (), cancelled).await
+        probe::exec(containerd, container, command, timeout, Some(&self.outputs), || (), cancelled).await
     }
 
     /// Checks a container periodically. Calls `changed` with its health and the reason whenever that changes, until
@@ -164,10 +164,10 @@ impl Checks {
         // The semaphore is never closed.
         let turn = if is_exec { execs.acquire().await.ok() } else { None };
         let began = Instant::now();
-        let pipes = tracker.reports_next_failure().then_some(self.pipes.as_path());
+        let outputs = tracker.reports_next_failure().then_some(&self.outputs);
         // A command that hangs does not keep others from being started.
         let (starting, started) = oneshot::channel::<()>();
-        let (result, ()) = tokio::join!(probe.run(pipes, || drop(starting)), async {
+        let (result, ()) = tokio::join!(probe.run(outputs, || drop(starting)), async {
             let _ = tokio::time::timeout(MAX_PERMIT_HOLD, started).await;
             drop(turn);
         });

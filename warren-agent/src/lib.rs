@@ -15,7 +15,7 @@
 //! | `backups` | backups and restores of volumes with restic |
 //! | `stats`, `findings` | resource usage of containers and the node; the last minutes of measurements |
 //! | [`tasks`] | containers: assignments, life cycle and status |
-//! | [`logs`], `health`, `readiness`, [`secrets`], `files`, `exec`, [`dns`], [`ingress`] | services for containers |
+//! | [`logs`], [`masks`], `health`, `readiness`, [`secrets`], `files`, `exec`, [`dns`], [`ingress`] | services for containers |
 //! | `consoles` | clients that are attached to containers |
 //! | `conditions`, [`node`] | conditions and description of the node |
 //! | [`volumes`] | volumes |
@@ -39,6 +39,7 @@ mod health;
 pub mod ingress;
 mod lease;
 pub mod logs;
+pub mod masks;
 pub mod membership;
 pub mod node;
 pub mod observe;

@@ -156,6 +156,23 @@ impl Logs {
         entries.filter_map(of_service).collect()
     }
 
+    /// Returns a container, and the others of its service that have logs.
+    pub(crate) fn siblings(&self, container: &str) -> BTreeSet<String> {
+        let of_service =
+            Owner::read(&self.directory(container)).map(|owner| self.containers_of_service(&owner.service));
+        of_service.into_iter().flatten().map(|(id, _)| id).chain([container.to_owned()]).collect()
+    }
+
+    /// Whether a container's output may still be on its way to its log.
+    pub(crate) fn is_written(&self, container: &str) -> bool {
+        is_written(&self.directory(container))
+    }
+
+    /// Reads all lines of a container that has ended.
+    pub(crate) fn for_each_line(&self, container: &str, visit: impl FnMut(&[u8])) -> std::io::Result<()> {
+        reader::for_each_line(&self.directory(container), visit)
+    }
+
     /// Returns the URI to which the runtime sends a container's output. It makes the runtime start this program as a
     /// log writer.
     pub(crate) fn uri(&self, container: &str, assignment: &v1::Assignment) -> std::io::Result<String> {

@@ -249,6 +249,12 @@ impl Secrets {
         self.values().get(&key).map(|value| value.data.clone()).ok_or_else(missing)
     }
 
+    /// Returns what a container must not reveal: its secrets, and the credentials in its environment.
+    pub(crate) fn confidential(&self, stack: &Stack, spec: &v1::ContainerSpec) -> Vec<Vec<u8>> {
+        let secrets = spec.secrets.iter().map(|mount| self.value(SecretKind::Secret, &stack.qualify(&mount.source)));
+        secrets.flatten().chain(warren_masking::secrets_in_env(&spec.env)).collect()
+    }
+
     /// Whether the node has the values of all secrets and configs that a container mounts.
     pub(crate) fn has_all(&self, stack: &Stack, spec: &v1::ContainerSpec) -> bool {
         Self::all(spec).all(|(kind, _, mount)| self.value(kind, &stack.qualify(&mount.source)).is_ok())

@@ -37,6 +37,7 @@ use crate::{
     findings::Recorder,
     lease::Leases,
     logs::Logs,
+    masks::Masks,
     membership::{Managers, Route},
     network::Network,
     runtime::{self, Containerd},
@@ -54,7 +55,7 @@ use schedule::SnapshotSchedule;
 use sent::{MAX_PART, SentTelemetry};
 
 /// The latest schema whose fields of containers, and steps of transfers, this agent knows.
-const SCHEMA: u32 = 19;
+const SCHEMA: u32 = 20;
 
 /// Settings and components of the session.
 pub struct Options {
@@ -82,6 +83,8 @@ pub struct Options {
     pub network: Network,
     /// Containers' logs.
     pub logs: Logs,
+    /// The values to hide where logs are quoted.
+    pub masks: Masks,
     /// Commands that run in containers.
     pub(crate) execs: Execs,
     /// The agent's data directory, whose disk space is part of the node's resource usage.

@@ -21,6 +21,7 @@
 //! | `faults`, `findings` | what is wrong with ingresses and certificates; with services, as the nodes have counted |
 //! | `lookup` | finds objects in the caller's stacks |
 //! | `notifications` | sends problems and failures to notifiers |
+//! | `masking` | hides secrets in the log lines that earlier releases have stored |
 //! | `outbound` | HTTP requests to outside services |
 //! | `agents` | sessions of nodes' agents: assignments and reports |
 //! | `access` | authorization, forwarding to the leader, members' certificates |
@@ -59,6 +60,7 @@ mod findings;
 mod history;
 mod incidents;
 mod lookup;
+mod masking;
 mod messages;
 mod metrics;
 mod notifications;

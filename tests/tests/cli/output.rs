@@ -13,6 +13,7 @@ warren cluster info
 warren cluster health
 warren incident ls
 warren incident inspect nothing
+warren incident rm nothing
 warren problems
 warren problems --filter colour=red
 warren cluster init --data-dir $DIRECTORY/new

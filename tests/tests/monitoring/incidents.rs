@@ -8,7 +8,7 @@ use warren_proto::v1::{self, stats_client::StatsClient};
 use warren_tests::{Cli as _, Docker, Requests, Target, Webhook, World, cluster::login_arguments, image_name, until};
 
 /// Returns the script of a server whose requests succeed if a command does.
-fn server(command: &str) -> String {
+pub(super) fn server(command: &str) -> String {
     format!(
         r#"mkdir /tmp/cgi-bin; cd /tmp; trap exit TERM
         echo '#!/bin/sh
@@ -17,11 +17,11 @@ fn server(command: &str) -> String {
     )
 }
 
-fn visit(port: u16) -> Requests {
+pub(super) fn visit(port: u16) -> Requests {
     Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), false, 1, Duration::from_millis(100))
 }
 
-fn until_told(ask: impl Fn() -> String, words: &[&str]) -> String {
+pub(super) fn until_told(ask: impl Fn() -> String, words: &[&str]) -> String {
     until(&format!("it says {words:?}"), || {
         let told = ask();
         eprintln!("{}", told.lines().next()?);

@@ -12,6 +12,7 @@ mod first_events;
 mod gateway;
 mod incidents;
 mod kept_history;
+mod masking;
 pub(crate) mod mixin;
 mod notifiers;
 mod otlp;

@@ -26,6 +26,7 @@ use crate::{
     network::{KeptContainer, Network},
     node,
     runtime::{self, Containerd, Images},
+    masks::Masks,
     secrets::Secrets,
     session::{self, Departure},
     stats,
@@ -52,6 +53,7 @@ pub(super) struct Components {
     leases: Leases,
     pub(super) logs: Logs,
     managers: Managers,
+    masks: Masks,
     node_id: String,
     secrets: Secrets,
     volumes: Volumes,
@@ -70,7 +72,8 @@ impl Components {
 
         let directory = Directory::open(&options.network.data_dir);
         let network = Network::start(options.network.clone(), directory.clone(), &existing).await?;
-        let secrets = Secrets::start(&options.secrets_dir, (&options.data_dir, options.cache_secrets), exists)?;
+        let is_kept = |name: &str| exists(name) || Masks::owns(name);
+        let secrets = Secrets::start(&options.secrets_dir, (&options.data_dir, options.cache_secrets), is_kept)?;
         let managers = Managers::new(options.data_dir.clone(), node_id.clone(), options.socket.clone());
         let blobs = blobs::from_managers(managers.clone());
         let files = ProjectFiles::open(&options.data_dir.join("files"), blobs.clone(), exists);
@@ -81,8 +84,9 @@ impl Components {
         let identity = own_identity(&node_id);
         let meters = Meters::new(&identity, &[Emitter::Agent, Emitter::Node, Emitter::Usage, Emitter::Both])
             .selecting(&options.telemetry.selection, None);
-        let health_checks = health::Checks::new(&meters, options.data_dir.join("checks"));
         let logs = Logs::new(options.logs.clone(), &meters);
+        let masks = Masks::new(options.secrets_dir.clone(), logs.clone());
+        let health_checks = health::Checks::new(&meters, options.data_dir.join("checks"), masks.clone());
         let volumes = Volumes::new(options.data_dir.join("volumes"), options.node.policy.clone(), &meters);
 
         let probing = Probing::start(options.probes.clone()).await;
@@ -114,6 +118,7 @@ impl Components {
             leases,
             logs,
             managers,
+            masks,
             node_id,
             secrets,
             volumes,
@@ -141,6 +146,7 @@ impl Components {
             consoles: self.consoles.clone(),
             secrets: self.secrets.clone(),
             logs: self.logs.clone(),
+            masks: self.masks.clone(),
             volumes: self.volumes.clone(),
             leases: self.leases.clone(),
             probes: self.probing.kernel(),
@@ -157,7 +163,9 @@ impl Components {
         tasks.spawn(vital(self.resolver.clone().run(self.directory.clone(), self.network.clone(), shutdown.clone())));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.managers.clone().renew())));
         let board = self.board.clone();
-        tasks.spawn(vital(self.logs.clone().collect(move |id| board.get(id).is_some(), shutdown.clone())));
+        let lives = move |id: &str| board.get(id).is_some();
+        tasks.spawn(vital(self.logs.clone().collect(lives.clone(), shutdown.clone())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.masks.clone().collect(lives))));
     }
 
     /// Returns what the session with a manager needs.
@@ -202,6 +210,7 @@ impl Components {
             directory: self.directory.clone(),
             network: self.network.clone(),
             logs: self.logs.clone(),
+            masks: self.masks.clone(),
             leases: self.leases.clone(),
             departure: self.departure.clone(),
             execs: execs.map_err(|source| options.data_dir_error(source))?,

@@ -13,6 +13,7 @@ use clap::Args;
 use serde::Deserialize;
 use tokio::time::timeout;
 use warren_findings::logs::LogSample;
+use warren_masking::{Mask, secrets_in_env};
 use warren_proto::v1;
 
 use super::socket_path;
@@ -38,6 +39,15 @@ pub(super) struct EngineLogs {
 #[serde(rename_all = "PascalCase")]
 struct Inspected {
     created: pbjson_types::Timestamp,
+    #[serde(default)]
+    config: InspectedConfig,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct InspectedConfig {
+    /// Each as `NAME=VALUE`.
+    env: Option<Vec<String>>,
 }
 
 impl EngineLogs {
@@ -78,16 +88,19 @@ fn read_pod(root: &Path, workload: &str, pod: &str, sample: &mut LogSample) -> O
         file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(TAIL_SIZE))).ok()?;
         let mut tail = Vec::new();
         file.take(TAIL_SIZE).read_to_end(&mut tail).ok()?;
-        let lines = tail.split(|byte| *byte == b'\n').filter_map(logs::parse_entry).map(|(_, line)| line);
-        sample.add(&Vec::from_iter(lines), None);
+        let lines = tail.split(|byte| *byte == b'\n').filter_map(logs::parse_entry);
+        sample.add(&Vec::from_iter(lines.map(|(_, line)| LogSample::excerpt(line, &Mask::default()))), None);
     }
     Some(())
 }
 
 async fn read_container(socket: &Path, name: &str, sample: &mut LogSample) -> Option<()> {
-    let Inspected { created } = docker::get(socket, &format!("/containers/{name}/json")).await.ok()?;
+    let Inspected { created, config } = docker::get(socket, &format!("/containers/{name}/json")).await.ok()?;
     let path = format!("/containers/{name}/logs?stdout=1&stderr=1&timestamps=1&tail={}", LogSample::TAIL);
-    sample.add(&docker_lines(&docker::get_bytes(socket, &path).await.ok()?), Some(created));
+    let lines = docker_lines(&docker::get_bytes(socket, &path).await.ok()?);
+
+    let mask = Mask::new(secrets_in_env(config.env.iter().flatten().filter_map(|entry| entry.split_once('='))));
+    sample.add(&Vec::from_iter(lines.into_iter().map(|line| LogSample::excerpt(line, &mask))), Some(created));
     Some(())
 }
 

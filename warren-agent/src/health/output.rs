@@ -8,10 +8,29 @@ use std::{
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::{io::AsyncReadExt as _, net::unix::pipe};
 
-use crate::runtime::Streams;
+use crate::{masks::Masks, runtime::Streams};
 
-/// Bytes that are kept. They become part of a status, which is an entry of the managers' Raft log.
-const MAX_OUTPUT: usize = 200;
+/// Bytes that are quoted. They become part of a status, which is an entry of the managers' Raft log.
+const MAX_EXCERPT: usize = 200;
+/// Bytes that are kept until then, so that a secret which reaches into the excerpt is still found.
+const MAX_OUTPUT: usize = 16 << 10;
+
+/// What it takes to quote the output of commands.
+#[derive(Clone, Debug)]
+pub(super) struct Outputs {
+    /// Directory for the pipes.
+    pub(super) pipes: PathBuf,
+    pub(super) masks: Masks,
+}
+
+impl Outputs {
+    /// Returns the end of what a command in a container has printed, on one line and without secrets.
+    pub(super) fn excerpt(&self, container: &str, printed: &[u8]) -> String {
+        let masked = self.masks.of_running(container).apply(printed);
+        let end = &masked[masked.len().saturating_sub(MAX_EXCERPT)..];
+        String::from_utf8_lossy(end).split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+}
 
 /// A named pipe for one run of a command.
 pub(super) struct CheckOutput {
@@ -33,8 +52,8 @@ impl CheckOutput {
         Streams::output_to(&self.path)
     }
 
-    /// Reads while `run` does its work. Returns its result, and the end of the output on one line.
-    pub(super) async fn during<T>(mut self, run: impl Future<Output = T>) -> (T, String) {
+    /// Reads while `run` does its work. Returns its result, and the end of the output.
+    pub(super) async fn during<T>(mut self, run: impl Future<Output = T>) -> (T, Vec<u8>) {
         let mut run = std::pin::pin!(run);
         // As large as the pipe, so that the last read empties it.
         let mut buffer = vec![0; 64 << 10];
@@ -51,7 +70,7 @@ impl CheckOutput {
         };
         let length = rustix::io::read(&self.pipe, &mut buffer[..]).unwrap_or(0);
         keep(&buffer[..length]);
-        (result, String::from_utf8_lossy(&tail).split_whitespace().collect::<Vec<_>>().join(" "))
+        (result, tail)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -30,7 +30,7 @@ use tonic::{Code, transport::Endpoint};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 use warren_proto::v1::{self, health_check::Check};
 
-use super::output::CheckOutput;
+use super::output::{CheckOutput, Outputs};
 use crate::{
     network,
     runtime::{Containerd, Streams},
@@ -67,8 +67,8 @@ pub(super) const KINDS: [&str; 5] = ["https", "http", "tcp", "exec", "grpc"];
 
 impl HealthProbe {
     /// Runs the check once. Returns the reason if it fails. Calls `started` once a command runs.
-    /// With a directory for `pipes`, the reason includes what a command has printed.
-    pub(super) async fn run(&self, pipes: Option<&Path>, started: impl FnOnce()) -> Result<(), String> {
+    /// With `outputs`, the reason includes what a command has printed.
+    pub(super) async fn run(&self, outputs: Option<&Outputs>, started: impl FnOnce()) -> Result<(), String> {
         if let Check::Exec(v1::ExecCheck { command }) | Check::Image(v1::ImageCheck { command }) = &self.check {
             // The runtime applies the timeout, and kills a command that exceeds it.
             return exec(
@@ -76,7 +76,7 @@ impl HealthProbe {
                 &self.container,
                 command,
                 self.timeout,
-                pipes,
+                outputs,
                 started,
                 &CancellationToken::new(),
             )
@@ -182,23 +182,24 @@ pub(super) async fn exec(
     container: &str,
     command: &[String],
     timeout: Duration,
-    pipes: Option<&Path>,
+    outputs: Option<&Outputs>,
     started: impl FnOnce(),
     cancelled: &CancellationToken,
 ) -> Result<(), String> {
     // A full disk must not make a container unhealthy.
-    let output = pipes.and_then(|directory| CheckOutput::create(directory).ok());
+    let output = outputs.and_then(|outputs| CheckOutput::create(&outputs.pipes).ok());
     let streams = output.as_ref().map_or_else(Streams::discarded, CheckOutput::streams);
     let run = containerd.run_in(container, command, timeout, &streams, started, cancelled);
     let (ran, printed) = match output {
         Some(output) => output.during(run).await,
-        None => (run.await, String::new()),
+        None => (run.await, Vec::new()),
     };
     let why = match ran.map_err(|error| error.to_string())? {
         Some(0) => return Ok(()),
         Some(code) => format!("the command exited with code {code}"),
         None => format!("the command took longer than {timeout:?}"),
     };
+    let printed = outputs.map(|outputs| outputs.excerpt(container, &printed)).unwrap_or_default();
     Err(if printed.is_empty() { why } else { format!("{why}: {printed}") })
 }
 

@@ -199,6 +199,18 @@ impl Reader {
     }
 }
 
+/// Reads a log that is not written any more. Blocks.
+pub(super) fn for_each_line(directory: &Path, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut reader = Reader::new(directory.to_owned(), Query::default());
+    loop {
+        let batch = reader.batch()?;
+        batch.lines.iter().for_each(|line| visit(&line.text));
+        if batch.at_end {
+            return Ok(());
+        }
+    }
+}
+
 /// Reads a container's log and sends its lines, until there are no more or the receiver is dropped. With
 /// [`Query::follow`], it continues until the container has ended and everything was read. Does not block a thread while
 /// it waits for new lines.

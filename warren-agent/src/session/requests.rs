@@ -12,6 +12,7 @@ use std::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+use warren_masking::Mask;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, dispatcher_client::DispatcherClient};
 use warren_telemetry::Source;
@@ -20,8 +21,10 @@ use super::{Options, positive};
 use crate::{
     backups::Backups,
     exec::Execs,
+    files::blocking,
     findings::Recorder,
     logs::{self, Logs},
+    masks::Masks,
     stats,
     tasks::Board,
     volumes::{self, Volumes},
@@ -32,6 +35,7 @@ pub(super) struct Requests {
     manager: Dialer,
     board: Board,
     logs: Logs,
+    masks: Masks,
     execs: Execs,
     sources: Vec<Arc<dyn Source>>,
     recorder: Arc<Recorder>,
@@ -49,6 +53,7 @@ impl Requests {
             manager,
             board,
             logs,
+            masks: options.masks.clone(),
             execs,
             sources,
             recorder: Arc::clone(&options.recorder),
@@ -73,7 +78,8 @@ impl Requests {
 
     pub(super) fn logs(&self, agent_request: v1::LogRequest) {
         let (logs, board) = (self.logs.clone(), self.board.clone());
-        self.call(move |dispatcher| upload_logs(dispatcher, logs, board, agent_request));
+        let masks = agent_request.masked.then(|| self.masks.clone());
+        self.call(move |dispatcher| upload_logs(dispatcher, logs, masks, board, agent_request));
     }
 
     pub(super) fn stats(&self, agent_request: v1::AgentStatsRequest) {
@@ -110,7 +116,7 @@ impl Requests {
 }
 
 /// Sends a manager the log of a container, or those of a service's containers, until the manager ends the call.
-async fn upload_logs(mut dispatcher: DispatcherClient<Channel>, logs: Logs, board: Board, request: v1::LogRequest) {
+async fn upload_logs(mut dispatcher: DispatcherClient<Channel>, logs: Logs, masks: Option<Masks>, board: Board, request: v1::LogRequest) {
     let (sender, receiver) = mpsc::channel(16);
     let query = logs::Query {
         follow: request.follow,
@@ -142,11 +148,18 @@ async fn upload_logs(mut dispatcher: DispatcherClient<Channel>, logs: Logs, boar
         }
         for (container, slot) in wanted {
             let runs = || board.get(&container).is_some_and(|status| status.state() < v1::ContainerState::Complete);
+            let mask = match (masks.clone(), container.clone()) {
+                (Some(masks), id) => Some(Arc::new(blocking(move || masks.of_log(&id)).await)),
+                (None, _) => None,
+            };
             let (lines, mut waiting) = mpsc::channel(1);
             let directory = logs.directory(&container);
             let reading = logs::read(&directory, &query, runs, lines);
             let passing = async {
-                while let Some(lines) = waiting.recv().await {
+                while let Some(mut lines) = waiting.recv().await {
+                    if let Some(mask) = &mask {
+                        lines = masked(lines, Arc::clone(mask)).await;
+                    }
                     let container_id = container.clone();
                     let upload = v1::UploadLogsRequest { lines, container_id, slot, ..Default::default() };
                     if sender.send(upload).await.is_err() {
@@ -166,6 +179,11 @@ async fn upload_logs(mut dispatcher: DispatcherClient<Channel>, logs: Logs, boar
         // The manager responds when it has received everything, or when its client has disconnected.
         _ = dispatcher.upload_logs(ReceiverStream::new(receiver)) => {}
     }
+}
+
+/// Applies a mask on another thread: long lines take a while.
+async fn masked(lines: Vec<v1::LogLine>, mask: Arc<Mask>) -> Vec<v1::LogLine> {
+    blocking(move || lines.into_iter().map(|line| v1::LogLine { text: mask.apply(&line.text), ..line }).collect()).await
 }
 
 /// Sends a manager what this node has counted lately.

@@ -31,6 +31,7 @@ use crate::{
     network::Network,
     probes::{self, Groups, LISTENERS_PART, LifecycleEvent, LifecycleEventKind, Maps},
     runtime::{self, Containerd, FoundContainer, Images, TaskState},
+    masks::Masks,
     secrets::Secrets,
     volumes::Volumes,
 };
@@ -62,6 +63,8 @@ pub struct Options {
     pub(crate) consoles: Consoles,
     /// Secrets and configs.
     pub secrets: Secrets,
+    /// The values to hide in containers' output.
+    pub masks: Masks,
     /// Containers' logs.
     pub logs: Logs,
     /// Containers' volumes.
@@ -196,6 +199,7 @@ impl Supervisor {
             checks: options.checks,
             consoles: options.consoles,
             secrets: options.secrets,
+            masks: options.masks,
             logs: options.logs,
             volumes: options.volumes,
             writers: Writers::default(),

@@ -41,6 +41,7 @@ use crate::{
     health::Checks,
     lease::{self, Leases},
     logs::Logs,
+    masks::Masks,
     network::Network,
     runtime::{AppArmor, Containerd, Images, SIGKILL},
     secrets::Secrets,
@@ -135,6 +136,7 @@ pub(super) struct Shared {
     pub(super) checks: Checks,
     pub(super) consoles: Consoles,
     pub(super) secrets: Secrets,
+    pub(super) masks: Masks,
     pub(super) logs: Logs,
     pub(super) volumes: Volumes,
     pub(super) writers: Writers,
@@ -300,6 +302,8 @@ impl Worker {
             // So that what was mounted before the agent's restart is unmounted with the container.
             worker.shared.volumes.keep(&worker.id, &assignment.volumes);
             worker.shared.logs.adopt(assignment);
+            // An agent of an earlier release may have started it.
+            worker.remember_secrets();
         }
         if matches!(beginning, Beginning::New) {
             worker.begin_trace();

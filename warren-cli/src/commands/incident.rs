@@ -9,6 +9,7 @@ use warren_proto::v1;
 use crate::{
     client::{ClientArguments, qualified},
     error::Error,
+    objects::request_id,
     options::filter::ListArguments,
     output::{self, FormatArguments, say},
 };
@@ -26,6 +27,12 @@ pub(crate) enum Command {
         incident: String,
         #[command(flatten)]
         format: FormatArguments,
+    },
+    /// Remove incidents that have ended.
+    Rm {
+        /// IDs or unique ID prefixes.
+        #[arg(required = true)]
+        incidents: Vec<String>,
     },
 }
 
@@ -50,6 +57,15 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             if !output::print_structured(format.format, &incident)? {
                 show(&incident);
             }
+        }
+        Command::Rm { incidents } => {
+            let mut outcomes = Vec::new();
+            for incident in incidents {
+                let request = v1::DeleteIncidentRequest { incident: incident.clone(), request_id: request_id() };
+                let outcome = api.delete_incident(request).await.map(|_| say!("{incident} removed"));
+                outcomes.push(outcome.map_err(|status| Error::or_too_old(status, "remove incidents")));
+            }
+            return Error::all(outcomes);
         }
     }
     Ok(())

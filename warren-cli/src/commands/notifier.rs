@@ -18,6 +18,9 @@ use crate::{
 /// Maximum size of a file with a URL, in bytes.
 const MAX_URL_FILE: usize = 16 << 10;
 
+/// First schema with `--no-log-lines`.
+const NO_LOG_LINES_SCHEMA: u32 = 20;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a notifier.
@@ -57,6 +60,9 @@ pub(crate) struct CreateNotifier {
     /// Lowest severity that is sent [default: warning]
     #[arg(long)]
     severity: Option<LowestSeverity>,
+    /// Quote no lines of containers' logs.
+    #[arg(long)]
+    no_log_lines: bool,
     /// Time between heartbeats, like 5m [default: 1m]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     interval: Option<pbjson_types::Duration>,
@@ -89,6 +95,10 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     let failed = |status| Error::or_too_old(status, "use notifiers");
     match command {
         Command::Create(arguments) => {
+            // An earlier manager would ignore the option, and send the lines.
+            if arguments.no_log_lines && client.schema().await? < NO_LOG_LINES_SCHEMA {
+                return Err(Error::Usage("cannot use --no-log-lines until all managers run this version".to_owned()));
+            }
             let name = arguments.name.clone();
             api.create_notifier(arguments.request()?).await.map_err(failed)?;
             say!("{name} created; try it with `warren notifier test {name}`");
@@ -129,17 +139,21 @@ impl CreateNotifier {
             interval: self.interval,
             ca_certificates: ca_certificates.unwrap_or_default(),
             request_id: request_id(),
+            no_log_lines: self.no_log_lines,
         })
     }
 }
 
 fn row(notifier: v1::Notifier) -> [String; 5] {
     let kind = notifier.r#type().as_str_name().trim_start_matches("NOTIFIER_TYPE_").to_lowercase();
-    let sends = match notifier.interval.and_then(|interval| Duration::try_from(interval).ok()) {
+    let mut sends = match notifier.interval.and_then(|interval| Duration::try_from(interval).ok()) {
         Some(interval) => format!("every {}", warren_spec::coarse(interval)),
         None if notifier.stacks.is_empty() => format!("from {}", notifier.severity().word()),
         None => format!("from {}, of {}", notifier.severity().word(), notifier.stacks.join(",")),
     };
+    if notifier.no_log_lines {
+        sends += ", without log lines";
+    }
     let ago = output::ago(notifier.last_attempt_at.as_ref());
     let mut status = match notifier.last_error.as_str() {
         _ if notifier.last_attempt_at.is_none() => "idle".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::SystemTime};
 
-use warren_findings::logs::{self, LogSample};
+use warren_findings::logs::{self, LogSample, Mask};
 use warren_proto::v1;
 
 use crate::client::{ClientArguments, qualified};
@@ -30,7 +30,8 @@ async fn frequent(client: &ClientArguments, stack: &str, name: &str) -> Vec<v1::
         let mut responses = client.logs().await.ok()?.stream_logs(request).await.ok()?.into_inner();
         for _ in 0..MAX_LINES {
             let response = responses.message().await.ok()??;
-            containers.entry(response.container_id).or_default().push(LogSample::shorten(response.line?));
+            let line = LogSample::excerpt(response.line?, &Mask::default());
+            containers.entry(response.container_id).or_default().push(line);
         }
         Some(())
     };

@@ -113,7 +113,8 @@ async fn warn_of_silent_nodes(client: &ClientArguments, of: &Of) -> Result<(), E
     Ok(())
 }
 
-/// Returns the last lines that a container wrote, to explain its failure; as many as its node delivers in time.
+/// Returns the last lines that a container wrote, without secrets, to explain its failure; as many as its node
+/// delivers in time.
 pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Container) -> Vec<String> {
     const LINES: usize = 10;
     /// Maximum number of characters per line.
@@ -124,8 +125,8 @@ pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Contain
     if status.started_at.is_none() && status.exit_code.is_none() {
         return Vec::new();
     }
-    let request =
-        v1::StreamLogsRequest { container: container.id.clone(), tail: Some(LINES as u32), ..Default::default() };
+    let tail = Some(LINES as u32);
+    let request = v1::StreamLogsRequest { container: container.id.clone(), tail, masked: true, ..Default::default() };
     let mut lines = Vec::new();
     let read = async {
         let mut responses = client.logs().await.ok()?.stream_logs(request).await.ok()?.into_inner();
@@ -133,7 +134,9 @@ pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Contain
         while lines.len() < LINES {
             let line = responses.message().await.ok()??.line?;
             if !is_continued {
-                lines.push(String::from_utf8_lossy(&line.text).trim_end().chars().take(WIDTH).collect());
+                // A node of an earlier release has masked nothing.
+                let text = warren_findings::logs::Mask::default().apply(&line.text);
+                lines.push(String::from_utf8_lossy(&text).trim_end().chars().take(WIDTH).collect());
             }
             is_continued = line.partial;
         }

@@ -6,7 +6,11 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, incidents_server};
 
 use super::{Context, Error};
-use crate::{incidents, lookup::Scope, state::time_of};
+use crate::{
+    incidents,
+    lookup::Scope,
+    state::{Change, IncidentChange, time_of},
+};
 
 #[derive(Clone, Debug)]
 pub(super) struct IncidentsApi(pub(super) Context);
@@ -23,6 +27,20 @@ impl IncidentsApi {
             incidents::measure(open, &state, history, store.now());
         }
         Ok(found)
+    }
+
+    /// Returns the one whose id has a prefix, with the part of `stack` if it has one.
+    async fn find_one(&self, stack: &str, name: String) -> Result<v1::Incident, Status> {
+        let mut found = self.find(stack, &name).await?;
+        if found.is_empty() {
+            // The stack of a culprit that was down has no part.
+            found = self.find("", &name).await?;
+        }
+        match found.pop().filter(|_| !name.is_empty()) {
+            None => Err(Error::NotFound { kind: "incident", name }.into()),
+            Some(_) if !found.is_empty() => Err(Error::Ambiguous { kind: "incident", name }.into()),
+            Some(incident) => Ok(incident),
+        }
     }
 }
 
@@ -45,18 +63,23 @@ impl incidents_server::Incidents for IncidentsApi {
         &self,
         request: Request<v1::GetIncidentRequest>,
     ) -> Result<Response<v1::GetIncidentResponse>, Status> {
-        let v1::GetIncidentRequest { incident: name, stack } = request.into_inner();
-        let mut found = self.find(&stack, &name).await?;
-        if found.is_empty() {
-            // The stack of a culprit that was down has no part.
-            found = self.find("", &name).await?;
+        let v1::GetIncidentRequest { incident, stack } = request.into_inner();
+        Ok(Response::new(v1::GetIncidentResponse { incident: Some(self.find_one(&stack, incident).await?) }))
+    }
+
+    async fn delete_incident(
+        &self,
+        request: Request<v1::DeleteIncidentRequest>,
+    ) -> Result<Response<v1::DeleteIncidentResponse>, Status> {
+        let v1::DeleteIncidentRequest { incident, request_id } = request.into_inner();
+        if !self.0.store.read().await.map_err(super::status)?.is_applied(&request_id) {
+            let found = self.find_one("", incident).await?;
+            if found.ended_at.is_none() {
+                let why = "the incident has not ended, and would be recorded again: remove it once it has";
+                return Err(Error::Precondition(why.to_owned()).into());
+            }
+            self.0.commit_once(request_id, vec![Change::Incident(IncidentChange::Delete(found.id.into()))]).await?;
         }
-        if found.is_empty() || name.is_empty() {
-            return Err(Error::NotFound { kind: "incident", name }.into());
-        }
-        if found.len() > 1 {
-            return Err(Error::Ambiguous { kind: "incident", name }.into());
-        }
-        Ok(Response::new(v1::GetIncidentResponse { incident: found.pop() }))
+        Ok(Response::new(v1::DeleteIncidentResponse {}))
     }
 }

@@ -126,6 +126,7 @@ impl Logs {
             follow: request.follow,
             tail: request.tail,
             since: request.since,
+            masked: request.masked,
             ..Default::default()
         };
         let about = v1::StreamLogsResponse {
@@ -178,6 +179,7 @@ impl Logs {
             except: known.containers_of(&service.id).map(|container| container.id.to_string()).collect(),
             tail: request.tail,
             since: request.since,
+            masked: request.masked,
             ..Default::default()
         };
         let about = v1::StreamLogsResponse {
@@ -230,6 +232,7 @@ impl Logs {
             service_id: slot.as_ref().map(|(service, _)| service.id.to_string()).unwrap_or_default(),
             tail: request.tail,
             since: request.since,
+            masked: request.masked,
             ..Default::default()
         };
         self.1.reach(&node, &self.0.liveness).await.ok()?;
@@ -359,6 +362,10 @@ impl logs_server::Logs for Logs {
         request: Request<v1::StreamLogsRequest>,
     ) -> Result<Response<Self::StreamLogsStream>, Status> {
         let request = request.into_inner();
+        if request.masked && request.follow {
+            // A line would be sent in parts, and a secret may change meanwhile.
+            return Err(Error::from(Invalid::new("masked", "cannot be combined with follow")).into());
+        }
         let state = self.0.store.read().await.map_err(super::status)?;
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let responses = Response::new(Box::pin(ReceiverStream::new(receiver)) as Self::StreamLogsStream);

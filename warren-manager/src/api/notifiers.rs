@@ -12,7 +12,7 @@ use crate::{
     lookup,
     messages::validate::{Invalid, object_name},
     notifications::{parse_url, trust},
-    state::{Change, Ledger, Notifier, NotifierChange, SCHEMA_18, Selection},
+    state::{Change, Ledger, Notifier, NotifierChange, SCHEMA_18, SCHEMA_20, Selection},
 };
 
 const MAX_NOTIFIERS: usize = 32;
@@ -28,7 +28,8 @@ fn selection(request: &v1::CreateNotifierRequest) -> Result<Selection, Invalid> 
         Ok(Severity::Unspecified) => Severity::Warning,
         known => known.map_err(|_| Invalid::new("severity", "must be info, warning or critical"))?,
     };
-    Ok(Selection { stacks: request.stacks.iter().map(parse).collect::<Result<_, _>>()?, severity })
+    let stacks = request.stacks.iter().map(parse).collect::<Result<_, _>>()?;
+    Ok(Selection { stacks, severity, omits_log_lines: request.no_log_lines })
 }
 
 fn interval(request: &v1::CreateNotifierRequest) -> Result<Option<Duration>, Invalid> {
@@ -82,6 +83,9 @@ impl NotifiersApi {
         if state.schema() < SCHEMA_18 {
             return Err(Invalid::unsupported("notifier").into());
         }
+        if request.no_log_lines && state.schema() < SCHEMA_20 {
+            return Err(Invalid::unsupported("no_log_lines").into());
+        }
         if state.notifiers().filter(|other| other.name != request.name).count() >= MAX_NOTIFIERS {
             return Err(Error::Precondition(format!("a cluster can have {MAX_NOTIFIERS} notifiers: remove one first")));
         }
@@ -103,6 +107,7 @@ impl NotifiersApi {
             stacks: notifier.selection.stacks.iter().map(Stack::to_string).collect(),
             severity: notifier.selection.severity.into(),
             interval: notifier.interval.map(Into::into),
+            no_log_lines: notifier.selection.omits_log_lines,
             pending: notifier.ledger.outbox.len() as u32,
             last_attempt_at: attempt.as_ref().map(|attempt| attempt.at.to_proto()),
             last_error: attempt.and_then(|attempt| attempt.error).unwrap_or_default(),

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use warren_findings::logs::LogSample;
+use warren_findings::logs::{LogSample, Mask};
 use warren_proto::v1;
 use warren_spec::Stack;
 
@@ -91,6 +91,7 @@ impl FindingsCollector {
             container_id: container.id.to_string(),
             tail: Some(LogSample::TAIL),
             since: Some(sample.begin()),
+            masked: true,
             ..Default::default()
         };
         let mut responses = self.relay.logs(container.node.as_ref()?, request).await.ok()?;
@@ -98,7 +99,8 @@ impl FindingsCollector {
         while lines.len() < LogSample::TAIL as usize
             && let Some(Ok(v1::StreamLogsResponse { line: Some(line), .. })) = responses.recv().await
         {
-            lines.push(LogSample::shorten(line));
+            // The agent of an earlier release has masked nothing.
+            lines.push(LogSample::excerpt(line, &Mask::default()));
         }
         Some(lines)
     }

@@ -10,10 +10,11 @@ use warren_backoff::Backoff;
 
 use super::{
     LatestProblems, Notifications,
-    planner::{NotificationPlanner, Pacing, confine},
+    planner::{NotificationPlanner, Pacing, confine, remove_log_lines},
 };
 use crate::{
     ids::NotifierId,
+    masking,
     state::{Change, Ledger, Notifier, NotifierChange},
     store::Store,
 };
@@ -34,6 +35,7 @@ pub(super) async fn run(
         return beat(&notifications, &notifier, interval, lists).await;
     }
 
+    ledger.send_modify(|ledger| masking::outbox(ledger, &notifications.store.view(), &notifications.vault));
     let mut unsaved = ledger.subscribe();
     if *ledger.borrow() != notifier.ledger {
         unsaved.mark_changed();
@@ -71,6 +73,9 @@ async fn tell(
                 .problems
                 .iter_mut()
                 .for_each(|problem| confine(problem, |stack| stacks.contains(stack)));
+        }
+        if notifier.selection.omits_log_lines {
+            Arc::make_mut(&mut list).problems.iter_mut().for_each(remove_log_lines);
         }
         ledger.send_if_modified(|ledger| planner.plan(ledger, &list, &store.view(), began.elapsed(), store.now()));
 

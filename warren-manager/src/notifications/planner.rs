@@ -278,9 +278,23 @@ pub(crate) fn stack_of(problem: &Problem) -> Option<Stack> {
 
 /// Removes from the cause of a problem what its reader may not see.
 pub(crate) fn confine(problem: &mut Problem, may_read: impl Fn(&Stack) -> bool) {
-    if let Some((cause, stack)) = problem.cause.take().zip(stack_of(problem)) {
+    let stack = stack_of(problem);
+    replace_cause(problem, |cause| cause::confine(cause, &stack?, may_read));
+}
+
+pub(super) fn remove_log_lines(problem: &mut Problem) {
+    replace_cause(problem, |mut cause| {
+        cause.log_lines.clear();
+        cause.others.iter_mut().for_each(|other| other.log_lines.clear());
+        Some(cause)
+    });
+}
+
+/// Replaces the cause of a problem, and the lines that describe it, with which its `why` begins.
+fn replace_cause(problem: &mut Problem, replace: impl FnOnce(v1::RootCause) -> Option<v1::RootCause>) {
+    if let Some(cause) = problem.cause.take() {
         let lines = text::brief(&cause).len();
-        problem.cause = cause::confine(cause, &stack, may_read);
+        problem.cause = replace(cause);
         problem.why.splice(..lines, problem.cause.iter().flat_map(text::brief));
     }
 }

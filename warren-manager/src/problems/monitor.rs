@@ -16,8 +16,10 @@ use crate::{
     ids::IncidentId,
     incidents::{self, IncidentPlanner},
     lookup::Scope,
+    masking,
     notifications::LatestProblems,
-    state::{Change, SCHEMA_19, stack_named},
+    state::{Change, IncidentChange, SCHEMA_19, stack_named},
+    store,
     telemetry::leads,
 };
 
@@ -114,8 +116,7 @@ impl Monitor {
             let term = store.raft().status().term;
             current.take_if(|(known, _)| *known != term);
             let Some(list) = lists.borrow_and_update().clone() else { continue };
-            // A new leader may not have applied all that the last one has written.
-            if store.view().schema() < SCHEMA_19 || (current.is_none() && store.read().await.is_err()) {
+            if store.view().schema() < SCHEMA_19 || (current.is_none() && self.take_over_incidents().await.is_err()) {
                 continue;
             }
 
@@ -133,6 +134,13 @@ impl Monitor {
                 current = None;
             }
         }
+    }
+
+    /// Waits until this manager has applied all that the last leader has written, and masks the incidents among it.
+    async fn take_over_incidents(&self) -> Result<(), store::Error> {
+        let ProblemSources { store, vault, .. } = &self.sources;
+        let masked = masking::incidents(&store.read().await?, vault);
+        store.transact_each(masked.into_iter().map(IncidentChange::Put).map(Change::Incident).collect()).await
     }
 
     async fn keep_inquiring(&self) {

@@ -9,7 +9,7 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
-    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, ScalingStep, Sealed, SealedAuthority, Secret,
+    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, ScalingStep, Sealed, SealedAuthority, Secret,
     Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
@@ -398,6 +398,7 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
+            Self::Notifier(NotifierChange::Create(new)) if new.selection.omits_log_lines => SCHEMA_20,
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
             | Self::Backup(BackupChange::Mounts(_))
             | Self::Stack(_, StackChange::SetOrigin(_))

@@ -271,7 +271,9 @@ impl Default for Schema {
 }
 
 /// Newest schema of states and transactions.
-pub const SCHEMA: u32 = SCHEMA_19;
+pub const SCHEMA: u32 = SCHEMA_20;
+/// Schema of the release 0.3.0: probation of deployments, uptime checks, and notifiers without log lines.
+pub const SCHEMA_20: u32 = 20;
 /// Schema of the release 0.2.0: autoscaling, incidents and backups of mounts.
 pub const SCHEMA_19: u32 = 19;
 /// Schema of the release a7b61abe: backups, notifiers and unclaimed volumes.

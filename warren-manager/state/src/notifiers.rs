@@ -45,6 +45,9 @@ pub struct Selection {
     pub stacks: BTreeSet<Stack>,
     /// The lowest severity.
     pub severity: Severity,
+    /// Whether its messages quote no log. Since schema 20.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub omits_log_lines: bool,
 }
 
 /// What a notifier has been told, and is still to be told.

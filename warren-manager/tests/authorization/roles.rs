@@ -24,7 +24,7 @@ const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens
     UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
     CreateNotifier ListNotifiers TestNotifier DeleteNotifier EnableBackups DisableBackups CheckBackups
-    AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
+    DeleteIncident AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
 
 /// Reads a message from its JSON form.
 pub(super) fn message<T: serde::de::DeserializeOwned>(json: Value) -> T {

@@ -5,6 +5,8 @@ mod witnesses;
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
+pub use warren_masking::Mask;
+
 pub use self::{sample::LogSample, witnesses::read_witnesses};
 
 /// The time within which [`frequent`] assumes an onset.

@@ -30,6 +30,7 @@ export async function listContainers(service: string, options: CallOptions): Pro
 
 export async function lastOutput(container: string, options: CallOptions): Promise<string> {
   const buffer = new LogBuffer();
-  for await (const response of api.logs.streamLogs({ container, tail: LAST_LINES }, options)) buffer.add(response);
+  const request = { container, tail: LAST_LINES, masked: true };
+  for await (const response of api.logs.streamLogs(request, options)) buffer.add(response);
   return buffer.lines().map(plainText).join("\n");
 }

@@ -106,6 +106,7 @@ impl Worker {
             let secrets = secrets.map_err(|error| Ending::Failed(error.to_string()))?;
             let env = self.shared.secrets.write_env(&self.id, &self.stack(), &spec, rootfs.user());
             let env = env.map_err(|error| Ending::Failed(error.to_string()))?;
+            self.remember_secrets();
             Ok((rootfs, secrets, env))
         };
         let (files, connected) = tokio::join!(files, self.connect(&spec));
@@ -269,10 +270,20 @@ impl Worker {
         Ok((namespace, files))
     }
 
+    /// Records the container's present secrets, so that they are hidden where its output is quoted.
+    pub(super) fn remember_secrets(&self) {
+        let Some(spec) = self.assignment.as_ref().and_then(|assignment| assignment.spec.as_ref()) else { return };
+        if let Err(error) = self.shared.masks.remember(&self.id, self.shared.secrets.confidential(&self.stack(), spec))
+        {
+            tracing::warn!(container = self.id, %error, "quoted output of a container may show its secrets");
+        }
+    }
+
     /// Updates the container's files after values have changed, and signals it if its service wants that.
     pub(super) async fn renew(&self, changed: &[(v1::SecretKind, String)]) {
         let spec = self.assignment.as_ref().and_then(|assignment| assignment.spec.as_ref());
         let Some(spec) = spec.filter(|_| self.lifecycle.phase() == Phase::Running) else { return };
+        self.remember_secrets();
         let (signal, errors) = self.shared.secrets.renew(&self.id, &self.stack(), spec, changed);
         for error in errors {
             tracing::warn!(container = self.id, %error, "the secrets of a container could not be updated");

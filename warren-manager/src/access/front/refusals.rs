@@ -43,6 +43,7 @@ fn action(path: &str) -> Option<&'static str> {
         ("Exec", _) => "run commands in containers, copy their files or send them signals",
         ("Images", "DeleteImage") => "remove images",
         ("Images", "InspectImage") => "look up images to deploy",
+        ("Incidents", _) => "remove incidents",
         ("Ingresses", _) => "create, change or remove ingresses",
         ("Jobs", _) => "run, stop or remove jobs",
         ("Notifiers", _) => "list or manage notifiers",

@@ -1,7 +1,8 @@
 use super::*;
 use crate::state::{Actor, Origin};
 
-const EVERYTHING: Selection = Selection { stacks: BTreeSet::new(), severity: Severity::Warning };
+const EVERYTHING: Selection =
+    Selection { stacks: BTreeSet::new(), severity: Severity::Warning, omits_log_lines: false };
 
 fn problem(stack: &str, name: impl ToString, severity: Severity) -> Problem {
     let name = name.to_string();
@@ -86,7 +87,7 @@ fn a_mass_failure_gives_a_few_messages_that_count_all() {
 
 #[test]
 fn only_the_selected_stacks_and_severities_are_told() {
-    let selection = Selection { stacks: [Stack::DEFAULT].into(), severity: Severity::Critical };
+    let selection = Selection { stacks: [Stack::DEFAULT].into(), severity: Severity::Critical, ..EVERYTHING };
     let problems = vec![
         problem("", "wanted", Severity::Critical),
         problem("", "mild", Severity::Warning),

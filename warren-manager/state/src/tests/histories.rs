@@ -123,7 +123,7 @@ fn notifier_change() -> impl Strategy<Value = NotifierChange> {
         url: Sealed { key: String::new(), value: String::new() },
         host: "chat.example".to_owned(),
         ca_certificates: String::new(),
-        selection: Selection { stacks: [stack_of(&id)].into(), severity: v1::Severity::Warning },
+        selection: Selection { stacks: [stack_of(&id)].into(), severity: v1::Severity::Warning, omits_log_lines: false },
         interval: None,
         ledger: Ledger::default(),
     });

@@ -3,14 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use pbjson_types::Timestamp;
+use warren_masking::Mask;
 use warren_proto::v1;
 
 use super::{RECENT, frequent_since};
 
 /// The time before an onset that shows which lines are usual.
 const BEFORE: Duration = Duration::from_secs(120);
-/// Maximum bytes of a line.
-const WIDTH: usize = 300;
 
 /// The lines around an onset. Times are since the Unix epoch.
 #[derive(Debug)]
@@ -28,6 +27,8 @@ impl LogSample {
     pub const CONTAINERS: usize = 4;
     /// The number of lines to read of each.
     pub const TAIL: u32 = 2000;
+    /// Maximum bytes of a line.
+    pub const WIDTH: usize = 300;
     /// How long to wait for them. The cause is named even without.
     pub const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -47,20 +48,21 @@ impl LogSample {
         Timestamp { seconds: self.onset.saturating_sub(BEFORE).as_secs() as i64, nanos: 0 }
     }
 
-    /// Drops what a sample would not keep of a line.
+    /// Returns what a sample keeps of a line: its beginning, without secrets.
     #[must_use]
-    pub fn shorten(line: v1::LogLine) -> v1::LogLine {
-        v1::LogLine { text: line.text.iter().copied().take(WIDTH).collect(), ..line }
+    pub fn excerpt(line: v1::LogLine, mask: &Mask) -> v1::LogLine {
+        let masked = mask.apply(&line.text);
+        let text = String::from_utf8_lossy(&masked);
+        v1::LogLine { text: text[..text.floor_char_boundary(Self::WIDTH)].into(), ..line }
     }
 
-    /// Adds the last lines of a container.
+    /// Adds the [excerpts](Self::excerpt) of a container's last lines.
     pub fn add(&mut self, lines: &[v1::LogLine], created_at: Option<Timestamp>) {
         let begin = since_epoch(self.begin());
         for line in lines {
             let time = since_epoch(line.time.unwrap_or_default());
-            let text = String::from_utf8_lossy(&line.text);
-            let text = if time < begin { "" } else { &text[..text.floor_char_boundary(WIDTH)] };
-            self.lines.push((self.now.saturating_sub(time.max(begin)), text.to_owned()));
+            let text = if time < begin { String::new() } else { String::from_utf8_lossy(&line.text).into_owned() };
+            self.lines.push((self.now.saturating_sub(time.max(begin)), text));
         }
         if lines.len() >= Self::TAIL as usize {
             self.whole_since = self.whole_since.max(since_epoch(lines[0].time.unwrap_or_default()));
@@ -90,6 +92,13 @@ fn since_epoch(time: Timestamp) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_is_masked_before_it_is_shortened() {
+        let start = "x".repeat(LogSample::WIDTH - 20);
+        let line = v1::LogLine { text: format!("{start} mysql://app:swordfish@db").into(), ..Default::default() };
+        assert_eq!(LogSample::excerpt(line, &Mask::default()).text, format!("{start} mysql://app:(hidden").as_bytes());
+    }
 
     #[test]
     fn a_line_is_new_after_a_silence_but_not_in_a_new_container() {
