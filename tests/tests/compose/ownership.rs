@@ -101,7 +101,13 @@ fn an_unrelated_directory_of_the_same_name_is_noticed() {
         ["one", "clone", "shallow", "one/blog", "two"].map(|at| warns(at, "up")),
         [false, false, false, true, true]
     );
-    assert!(warns("two", "down"));
+    for command in ["down -v", "down -v db", "up --import-volumes --replace-volumes data"] {
+        let refused = error(project.shell(&format!("cd two/deploy; compose {command}")), 1);
+        assert!(refused.contains("nothing was changed") && refused.contains("--yes"), "{command}: {refused}");
+    }
+    let _ = world.warren_line("service inspect deploy/db").succeeded();
+    assert!(warns("two", "down -v --dry-run") && warns("two", "down"));
+    let _ = error(project.shell("cd two/deploy; compose down -v"), 1);
 
     let mut down = project.warren_command();
     down.args(["compose", "down", "-v"]).current_dir(world.path("shop/two/deploy"));
@@ -110,5 +116,9 @@ fn an_unrelated_directory_of_the_same_name_is_noticed() {
     terminal.type_in("\n");
     assert_eq!(terminal.ended().code(), Some(1));
     let _ = world.warren_line("volume inspect deploy/data").succeeded();
-    assert!(warns("two", "up --yes") && !warns("two", "up"));
+    assert!(!warns("clone", "down -v"), "a checkout of its repository");
+    let _ = world.warren_line("volume inspect deploy/data").failed(3);
+
+    assert!(!warns("one", "up") && warns("two", "down -v --yes"));
+    assert!(!warns("one", "up") && warns("two", "up --yes") && !warns("two", "up"));
 }

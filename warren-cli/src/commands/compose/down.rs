@@ -9,7 +9,7 @@ use warren_proto::v1;
 
 use super::{
     deployed::{Deployed, DeployedObject, ORPHAN, RUN_LABEL, UNSELECTED, references, runs},
-    origin::OriginArguments,
+    origin::{self, Effect, OriginArguments},
     project::ProjectArguments,
 };
 use crate::{
@@ -56,8 +56,12 @@ pub(super) async fn run(
     };
     let deployed = Deployed::fetch(client, &name).await?;
     deployed.check_available(true)?;
+    let mut may_discard_copies = arguments.volumes;
     if let Some(project) = project.as_ref().filter(|_| only_name.is_none()) {
-        arguments.origin.check(project, &deployed, arguments.plan.dry_run)?;
+        let effect = Effect::new(arguments.plan.dry_run, arguments.volumes && may_have_data(&deployed));
+        let is_confirmed = arguments.origin.check(project, &deployed, effect)?.is_some();
+        // Services that are gone may have left some.
+        may_discard_copies &= is_confirmed || !origin::is_foreign(project, &deployed);
     }
     let client = &client.in_stack(deployed.stack.clone());
     if deployed.own().next().is_none() {
@@ -108,7 +112,7 @@ pub(super) async fn run(
     }
     // An `up` that follows must not find the old containers still writing to its volumes.
     waiting::removed(client, &plan, RemovalArguments { wait: true, timeout: arguments.timeout }).await?;
-    if arguments.volumes {
+    if may_discard_copies {
         // Only now: nodes report the last writes with the ends of their containers.
         let stack = deployed.stack.to_proto();
         let all = arguments.services.is_empty();
@@ -121,6 +125,15 @@ pub(super) async fn run(
         client.stacks().await?.delete_objects(request).await?;
     }
     Ok(())
+}
+
+/// Whether a project has volumes, or project files that its containers may have written to. Those outlast its services.
+fn may_have_data(deployed: &Deployed) -> bool {
+    let workloads = Vec::from_iter(deployed.own().filter_map(DeployedObject::workload));
+    let mut mounts = workloads.iter().flat_map(|spec| &spec.container).flat_map(|container| &container.mounts);
+    workloads.is_empty()
+        || mounts.any(|mount| mount.r#type() == v1::MountType::Files && !mount.read_only)
+        || deployed.own().any(|object| object.name.kind() == v1::ObjectKind::Volume)
 }
 
 impl Arguments {

@@ -19,22 +19,43 @@ const MAX_IDS: usize = 8;
 
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct OriginArguments {
-    /// Go on without a question, also if the project was deployed from an unrelated directory.
+    /// Go on without a question, also if the project was deployed from an unrelated directory. A script needs it to
+    /// delete the data of such a project.
     #[arg(long, short)]
     yes: bool,
 }
 
+/// What a command does to a project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// It only shows what it would do.
+    DryRun,
+    KeepsData,
+    DeletesData,
+}
+
+impl Effect {
+    pub(super) fn new(dry_run: bool, deletes_data: bool) -> Self {
+        match (dry_run, deletes_data) {
+            (true, _) => Self::DryRun,
+            (false, false) => Self::KeepsData,
+            (false, true) => Self::DeletesData,
+        }
+    }
+}
+
 impl OriginArguments {
-    /// Warns if a stack is from elsewhere, and asks at a terminal. Returns the origin to record, if there is a new one.
+    /// Warns if a stack is from elsewhere, and asks at a terminal. Its data is deleted only with the user's consent.
+    /// Returns the origin to record, if there is a new one.
     pub(super) fn check(
         self,
         project: &Project,
         deployed: &Deployed,
-        dry_run: bool,
+        effect: Effect,
     ) -> Result<Option<StackOrigin>, Error> {
         let own = of(&project.directory);
         let Some(known) = &deployed.origin else { return Ok(Some(own)) };
-        if known.ids.iter().any(|id| own.ids.contains(id)) {
+        if are_related(known, &own) {
             // The directory may have become a repository, or got a remote.
             return Ok(Some(own).filter(|own| known.ids.iter().all(|id| own.ids.contains(id))));
         }
@@ -44,10 +65,15 @@ impl OriginArguments {
              for a separate project, use `-p NAME`; if it has moved here, run `warren compose up --yes`",
             project.name, known.description
         ));
-        Ok((!dry_run && self.confirm()?).then_some(own))
+        let is_confirmed = effect != Effect::DryRun && self.confirm()?;
+        if effect == Effect::DeletesData && !is_confirmed {
+            let why = "nothing was changed: to delete the data of a project from another directory, add --yes";
+            return Err(Status::failed_precondition(why).into());
+        }
+        Ok(is_confirmed.then_some(own))
     }
 
-    /// Returns whether the user agrees, and fails if not. A script goes on as it always has.
+    /// Returns whether the user has agreed, and fails if they refuse. A script without `--yes` has done neither.
     pub(super) fn confirm(self) -> Result<bool, Error> {
         if !self.can_ask() {
             return Ok(self.yes);
@@ -63,6 +89,15 @@ impl OriginArguments {
     pub(super) fn can_ask(self) -> bool {
         !self.yes && io::stdin().is_terminal() && io::stderr().is_terminal()
     }
+}
+
+/// Whether a project was deployed from a directory that has nothing to do with this one.
+pub(super) fn is_foreign(project: &Project, deployed: &Deployed) -> bool {
+    deployed.origin.as_ref().is_some_and(|known| !are_related(known, &of(&project.directory)))
+}
+
+fn are_related(one: &StackOrigin, other: &StackOrigin) -> bool {
+    one.ids.iter().any(|id| other.ids.contains(id))
 }
 
 /// A directory is the same as itself, and as that path in any checkout of its repository.

@@ -13,7 +13,7 @@ use warren_proto::v1::{self, ContainerState};
 use super::{
     exec::ProcessArguments,
     import, lifecycle,
-    origin::OriginArguments,
+    origin::{Effect, OriginArguments},
     pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
     project::ProjectArguments,
     request::{ProjectRequest, Scope},
@@ -91,7 +91,7 @@ pub(super) async fn run(
     let policy = if arguments.build { BuildPolicy::Always } else { BuildPolicy::IfMissing };
     let images = ImageOptions { policy, builder: &arguments.builder, pull: arguments.pull };
     let mut pipeline = Pipeline::start(project, client, images, Scope::default()).await?;
-    pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, false)?;
+    pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, Effect::KeepsData)?;
     docker_defaults::require(pipeline.deployed.schema, "`compose run`")?;
     let one_off = prepare(&mut pipeline, arguments).await?;
 

@@ -8,7 +8,7 @@ use warren_proto::v1;
 use super::{
     deployed::{RUN_LABEL, declares},
     import, lifecycle,
-    origin::OriginArguments,
+    origin::{Effect, OriginArguments},
     pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
     project::ProjectArguments,
     request::{ProjectRequest, Scope},
@@ -94,7 +94,8 @@ pub(super) async fn run(
         return Err(Error::Usage(format!("project {} has no active service: add one, or use --profile", project.name)));
     }
     let mut pipeline = Pipeline::start(project, client, arguments.images(), arguments.scope()).await?;
-    pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, arguments.plan.dry_run)?;
+    let effect = Effect::new(arguments.plan.dry_run, !arguments.replace_volumes.is_empty());
+    pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, effect)?;
     arguments.add_facts(&mut pipeline)?;
     let mut request = arguments.request(&mut pipeline)?;
 
