@@ -1,7 +1,9 @@
 //! The configuration: rules, endpoints and certificates. A new one replaces the old as a whole. Endpoints that stay
 //! keep their connections.
 
+mod guards;
 mod reserved;
+mod route;
 mod target;
 
 use std::{
@@ -9,13 +11,13 @@ use std::{
     net::{IpAddr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize},
     },
     time::Instant,
 };
 
 use arc_swap::{ArcSwap, Guard};
-use http::{HeaderName, Request, Response, StatusCode, Uri, uri::Authority};
+use http::{Request, uri::Authority};
 use ipnet::IpNet;
 use rustls::{
     server::{ClientHello, ResolvesServerCert, danger::ClientCertVerifier},
@@ -29,57 +31,14 @@ use warren_certificate::Bundle;
 use warren_proto::v1;
 use warren_routing::{Match, Rewrite, Router};
 
-pub(crate) use self::target::{Affinity, Target};
-use self::{reserved::ReservedHosts, target::Split};
+pub(crate) use self::{route::{ForwardAuth, Mirror, Redirect, Route}, target::{Affinity, Target}};
+use self::{guards::Guards, reserved::ReservedHosts, route::FixedResponse, target::Split};
 use crate::{
     access_log::AccessLog,
-    body::{Body, Content},
-    endpoint::{Endpoint, Load},
+    endpoint::Endpoint,
     policy::{self, Policy},
     samples::Samples,
 };
-
-/// Target of a redirect.
-#[derive(Clone, Debug)]
-pub(crate) struct Redirect {
-    /// `None` keeps the scheme.
-    pub(crate) is_https: Option<bool>,
-    /// Empty keeps the host.
-    pub(crate) host: String,
-    pub(crate) status: StatusCode,
-}
-
-impl Redirect {
-    fn new(wire: &v1::IngressRedirect) -> Self {
-        Self {
-            is_https: (!wire.scheme.is_empty()).then(|| wire.scheme == "https"),
-            host: wire.host.clone(),
-            status: policy::status_code(wire.status).unwrap_or(StatusCode::FOUND),
-        }
-    }
-}
-
-/// A response of the ingress itself.
-#[derive(Clone, Debug)]
-pub(crate) struct FixedResponse {
-    status: StatusCode,
-    content: Content,
-}
-
-impl FixedResponse {
-    fn new(wire: &v1::FixedResponse) -> Self {
-        Self {
-            status: policy::status_code(wire.status).unwrap_or(StatusCode::OK),
-            content: Content::new(&wire.body, &wire.content_type),
-        }
-    }
-
-    pub(crate) fn response(&self) -> Response<Body> {
-        let mut response = self.content.replace(Response::new(()));
-        *response.status_mut() = self.status;
-        response
-    }
-}
 
 /// The CA certificates for the clients of a host.
 #[derive(Clone, Debug, Default)]
@@ -90,126 +49,10 @@ pub(crate) struct ClientCa {
     pub(crate) clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-/// A service that decides which requests are forwarded.
-#[derive(Debug)]
-pub(crate) struct ForwardAuth {
-    pub(crate) target: Target,
-    /// Path and query of the requests to it.
-    pub(crate) path: Uri,
-    /// Headers of its responses that are added to forwarded requests.
-    pub(crate) response_headers: Vec<HeaderName>,
-}
-
-/// A service that gets copies of requests.
-#[derive(Debug)]
-pub(crate) struct Mirror {
-    pub(crate) target: Target,
-    /// Share of the requests that are copied.
-    pub(crate) percent: u32,
-}
-
-/// What happens to a rule's requests.
-#[derive(Debug)]
-pub(crate) struct Route {
-    /// The rule's host; `*` for all hosts.
-    pub(crate) host: String,
-    /// The first of its services. Requests that no service gets are counted for it.
-    pub(crate) service: String,
-    /// Whether requests over HTTP are redirected to HTTPS.
-    pub(crate) needs_tls: bool,
-    /// Whether its containers terminate TLS.
-    pub(crate) is_passthrough: bool,
-    /// Whether connections that are forwarded as they are begin with a PROXY header.
-    pub(crate) sends_proxy_header: bool,
-    /// Whether connections from trusted proxies must begin with a PROXY header. Only for TCP ports.
-    pub(crate) expects_proxy_header: bool,
-    /// ID of the CA certificates for clients of the host; `None` if it does not require client certificates.
-    pub(crate) client_ca: Option<[u8; 32]>,
-    pub(crate) redirect: Option<Redirect>,
-    pub(crate) respond: Option<FixedResponse>,
-    pub(crate) policy: Arc<Policy>,
-    pub(crate) auth: Option<Arc<ForwardAuth>>,
-    pub(crate) mirror: Option<Arc<Mirror>>,
-    /// The rule's path, and what replaces it.
-    pub(crate) path: String,
-    pub(crate) rewrite: Rewrite,
-    /// Whether `rewrite` is undone in the `Location` of responses.
-    pub(crate) rewrites_location: bool,
-    /// Without those of weight 0.
-    targets: Vec<Target>,
-    /// Counter for weighted round robin over the targets.
-    next: AtomicU64,
-}
-
-impl Route {
-    /// Returns the target for a new request, by weight. Those without an available endpoint get none, unless this is
-    /// true of all. Sticky sessions stay at the target with the endpoint of their cookie.
-    pub(crate) fn target(&self, Affinity { cookie, key }: Affinity<'_>) -> Option<&Target> {
-        if self.targets.len() < 2 {
-            return self.targets.first();
-        }
-        let known = cookie.and_then(|cookie| self.targets.iter().find(|target| target.has_session(cookie)));
-        known.or_else(|| {
-            let is_available = |target: &Target| target.endpoints.iter().any(|endpoint| endpoint.is_available());
-            let weight = |target: &Target| if is_available(target) { target.weight } else { 0 };
-            if self.policy.selection.balancing == v1::Balancing::Hash {
-                let targets = self.targets.iter().map(|target| (target.name.as_str(), weight(target)));
-                return self.targets.get(key.share(targets)?);
-            }
-            let weights: Vec<_> = self.targets.iter().map(weight).collect();
-            let turn = self.next.fetch_add(1, Ordering::Relaxed);
-            self.targets.get(warren_routing::share(&weights, turn).unwrap_or(0))
-        })
-    }
-
-    /// Whether this cookie for sticky sessions leads to an endpoint that is available, even if it is at its limit of
-    /// concurrent requests.
-    pub(crate) fn has_session(&self, cookie: &str) -> bool {
-        self.targets.iter().any(|target| target.has_session(cookie))
-    }
-
-    /// Returns the first of its services with the port, like `web:80`. The name of the cookie for sticky sessions is
-    /// derived from it, whichever service gets the request.
-    pub(crate) fn first_target(&self) -> &str {
-        self.targets.first().map(|target| target.name.as_str()).unwrap_or_default()
-    }
-
-    /// Returns an endpoint that is not in `tried`, and its target: `first`, or another one if all endpoints of `first`
-    /// have been tried or are at their limit of concurrent requests. The request is counted there until the load is
-    /// dropped.
-    pub(crate) fn pick<'a>(
-        &'a self,
-        first: Option<&'a Target>,
-        tried: &[SocketAddr],
-        affinity: Affinity<'_>,
-    ) -> Option<(&'a Target, &'a Arc<Endpoint>, Load)> {
-        let selection = self.policy.selection;
-        loop {
-            let mut targets = first.into_iter().chain(&self.targets);
-            let (target, endpoint) =
-                targets.find_map(|target| Some((target, target.pick(selection, tried, affinity)?)))?;
-            // Fails if another request has meanwhile brought the endpoint to its limit: then picks again.
-            if let Some(load) = endpoint.begin(selection.max_requests) {
-                return Some((target, endpoint, load));
-            }
-        }
-    }
-
-    /// Whether one of its services has a ready container.
-    pub(crate) fn has_endpoint(&self) -> bool {
-        self.targets.iter().any(|target| !target.endpoints.is_empty())
-    }
-
-    /// Whether an endpoint has as many requests as it may have.
-    pub(crate) fn is_at_limit(&self) -> bool {
-        let mut endpoints = self.targets.iter().flat_map(|target| &target.endpoints);
-        endpoints.any(|endpoint| !endpoint.has_room(self.policy.selection.max_requests))
-    }
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Config {
     router: Router<Arc<Route>>,
+    guards: Guards,
     reserved: ReservedHosts,
     /// Routes of TCP ingresses, by port.
     pub(crate) tcp: BTreeMap<u16, Arc<Route>>,
@@ -320,6 +163,7 @@ impl Config {
                     auth: auth.clone(),
                     mirror,
                     path: path.path.clone(),
+                    kind: path.path_type().into(),
                     rewrite: Rewrite::new(path),
                     rewrites_location: path.rewrite_location,
                     targets,
@@ -340,6 +184,7 @@ impl Config {
                 config.tcp.entry(port).or_insert(route);
             }
         }
+        config.guards = Guards::new(&rules, &before.guards);
         config.router = Router::new(rules, &before.router);
         config.reserved = ReservedHosts::new(&wire.ingresses);
         (config, problems)
@@ -348,6 +193,11 @@ impl Config {
     /// Returns the route of a request; see [`Router::find`].
     pub(crate) fn route<B>(&self, host: &str, path: &str, request: &Request<B>) -> Option<&Arc<Route>> {
         self.router.find(host, path, request).filter(|route| route.host != "*" || !self.reserved.contains(host))
+    }
+
+    /// Whether a request's path is another spelling of one that a rule guards, and `route` is not that rule.
+    pub(crate) fn evades_guard<B>(&self, route: &Route, host: &str, path: &str, request: &Request<B>) -> bool {
+        self.guards.is_evaded(route, host, path, request)
     }
 
     /// Loads the certificate of an ingress. If it is invalid, its hosts keep the previous one. Returns the problem.

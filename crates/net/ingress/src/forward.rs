@@ -93,6 +93,13 @@ fn find<'a>(config: &'a Config, host: &str, path: &str, request: &Request<Receiv
     announced.or_else(|| Some((config.route(host, path, request)?, false)))
 }
 
+/// Whether the container of `route` might read a path as one of another ingress, or as one that another rule guards.
+fn is_ambiguous(config: &Config, route: &Route, host: &str, path: &str, request: &Request<Received>) -> bool {
+    let lenient = warren_routing::lenient(path).and_then(|lenient| find(config, host, &lenient, request));
+    lenient.is_some_and(|(other, _)| !Arc::ptr_eq(&other.policy, &route.policy))
+        || config.evades_guard(route, host, path, request)
+}
+
 /// Returns the rule of a request that must wait because its ingress is paused, and for how long at most. `None` if the
 /// ingress is not paused, or answers the request itself.
 fn paused<'a>(config: &'a Config, request: &Request<Received>, client: &Client) -> Option<(&'a Arc<Route>, Duration)> {
@@ -294,11 +301,15 @@ impl Proxy {
             check_connection(client.server_name.as_deref())?;
             return refuse(StatusCode::NOT_FOUND, "no ingress has a rule for this request");
         };
-        // The container might read the path as one for which another ingress demands a password.
-        let lenient = warren_routing::lenient(&path).and_then(|lenient| find(config, &host, &lenient, request));
-        if lenient.is_some_and(|(other, _)| !Arc::ptr_eq(&other.policy, &route.policy)) {
+        if is_ambiguous(config, route, &host, &path, request) {
             return refuse(StatusCode::BAD_REQUEST, "the path is ambiguous");
         }
+        let sent = request.uri().path();
+        let spelled = warren_routing::forwarded(sent, &path, &route.path, |spelling| {
+            // The service of `forward_auth` has rules of its own, which see the normal form.
+            !(route.auth.is_some() && warren_routing::is_disguised(spelling))
+                && find(config, &host, spelling, request).is_some_and(|(other, _)| Arc::ptr_eq(other, route))
+        });
         let route = Arc::clone(route);
         exchange.route = Some(Arc::clone(&route));
         let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -307,7 +318,7 @@ impl Proxy {
         if (route.needs_tls || !client_cas.is_empty()) && !client.is_tls {
             let (host, status) = (config.https_authority(&authority), StatusCode::PERMANENT_REDIRECT);
             let https = Redirect { is_https: Some(true), host, status };
-            return redirect(&https, client, &authority, &format!("{path}{query}"));
+            return redirect(&https, client, &authority, &format!("{sent}{query}"));
         }
         // The connection may have been opened for another host, or before the configuration changed.
         if route.is_passthrough {
@@ -340,7 +351,7 @@ impl Proxy {
         if let Some(fixed) = &route.respond {
             return Err(Box::new(fixed.response()));
         }
-        let path = route.rewrite.path(&path) + &query;
+        let path = route.rewrite.path(&spelled) + &query;
         if let Some(to) = &route.redirect {
             return redirect(to, client, &authority, &path);
         }

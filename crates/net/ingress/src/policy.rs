@@ -312,6 +312,11 @@ impl Policy {
         }
     }
 
+    /// Whether clients need a password or a certain address.
+    pub(crate) fn restricts_clients(&self) -> bool {
+        self.users.is_some() || !self.allowed.is_empty() || !self.denied.is_empty()
+    }
+
     /// Whether a client may connect.
     pub(crate) fn allows(&self, client: IpAddr) -> bool {
         let client = client.to_canonical();

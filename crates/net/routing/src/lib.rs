@@ -6,6 +6,7 @@
 //! regular expressions to its implementations; most of them, like Envoy Gateway, have this order.
 
 mod rewrite;
+mod spelling;
 
 use std::{
     borrow::Cow,
@@ -19,6 +20,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use warren_proto::v1;
 
 pub use rewrite::Rewrite;
+pub use spelling::{folded, forwarded, is_disguised};
 
 /// Maximum size of a compiled regular expression in bytes, and of the cache of each thread that uses it.
 const MAX_PATTERN: usize = 64 << 10;
@@ -34,6 +36,16 @@ pub enum PathKind {
     Exact,
     /// It is a regular expression that matches whole paths.
     Pattern,
+}
+
+impl From<v1::PathType> for PathKind {
+    fn from(wire: v1::PathType) -> Self {
+        match wire {
+            v1::PathType::Unspecified | v1::PathType::Prefix => Self::Prefix,
+            v1::PathType::Exact => Self::Exact,
+            v1::PathType::RegularExpression => Self::Pattern,
+        }
+    }
 }
 
 /// The requests to which a rule applies.
@@ -60,11 +72,7 @@ impl Match {
         Self {
             host: host.to_owned(),
             path: path.path.clone(),
-            kind: match path.path_type() {
-                v1::PathType::Unspecified | v1::PathType::Prefix => PathKind::Prefix,
-                v1::PathType::Exact => PathKind::Exact,
-                v1::PathType::RegularExpression => PathKind::Pattern,
-            },
+            kind: path.path_type().into(),
             methods: path.methods.iter().cloned().collect(),
             headers: path.headers.clone(),
             query: path.query.clone(),

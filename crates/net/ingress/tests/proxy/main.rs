@@ -38,6 +38,7 @@ mod messages;
 mod observability;
 mod passthrough;
 mod rules;
+mod spellings;
 mod tcp;
 mod waking;
 mod world;

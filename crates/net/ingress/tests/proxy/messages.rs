@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_arrive_normalized() {
+async fn requests_arrive_without_the_headers_of_their_hop() {
     let (world, (server, _)) = (start().await, echo("127.0.0.1:0", 1).await);
     world.forward_to(&[server]).await;
     let answer = world
@@ -14,7 +14,7 @@ async fn requests_arrive_normalized() {
         .await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     let head = answer.split_once("\r\n\r\n").expect("a body").1;
-    assert!(head.starts_with("GET /a/b?c=%64 HTTP/1.1\r\n"), "{head}");
+    assert!(head.starts_with("GET /%61/b?c=%64 HTTP/1.1\r\n"), "{head}");
     for line in ["host: b.example", "x-forwarded-for: 127.0.0.1", "x-forwarded-proto: http", "accept: */*"] {
         assert!(head.lines().any(|known| known == line), "no {line} in {head}");
     }
