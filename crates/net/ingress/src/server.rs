@@ -436,10 +436,10 @@ impl Server {
             builder.timer(TokioTimer::new()).max_concurrent_streams(MAX_STREAMS).keep_alive_interval(PING);
             builder.max_header_list_size(MAX_HEADERS_SIZE);
             let connection = Box::pin(builder.serve_connection(TokioIo::new(Coalesce::new(stream)), service));
-            self.finish(connection, http2::Connection::graceful_shutdown, &state).await
+            self.finish(connection, http2::Connection::graceful_shutdown, &state, HANDSHAKE).await
         } else {
             let connection = Box::pin(Parking::new(stream, service, Arc::clone(&state)));
-            let finished = self.finish(connection, Parking::graceful_shutdown, &state);
+            let finished = self.finish(connection, Parking::graceful_shutdown, &state, Duration::ZERO);
             abortable(finished).await.unwrap_or(Ok(()))
         };
         ended.map_err(io::Error::other)
@@ -447,12 +447,13 @@ impl Server {
 
     /// Serves a connection until it ends. If it is unused for long or retired, it is closed after its current requests;
     /// if the process is replaced, after these or the next one. If it must make room for others, it is closed at once,
-    /// because a client might never finish its request.
+    /// because a client might never finish its request. An unused one gets `farewell` to say that it ends, as HTTP/2 does.
     async fn finish<C: Future<Output = hyper::Result<()>>>(
         &self,
         mut connection: Pin<Box<C>>,
         shut_down: impl Fn(Pin<&mut C>),
         state: &Connection,
+        farewell: Duration,
     ) -> hyper::Result<()> {
         let drained = async {
             self.drain.cancelled().await;
@@ -463,7 +464,7 @@ impl Server {
             tokio::select! {
                 () = drained => Some(REQUEST_HEAD),
                 () = state.retired() => Some(REQUEST_HEAD),
-                () = state.unused_for(REQUEST_HEAD) => Some(HANDSHAKE),
+                () = state.unused_for(REQUEST_HEAD) => Some(farewell),
                 () = state.must_close() => None,
             }
         };
@@ -479,6 +480,7 @@ impl Server {
         };
         shut_down(connection.as_mut());
         tokio::select! {
+            biased;
             ended = connection => ended,
             () = state.must_close() => Ok(()),
             () = async { tokio::time::sleep(patience).await; state.unused_for(patience).await } => Ok(()),

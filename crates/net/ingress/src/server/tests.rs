@@ -85,7 +85,7 @@ async fn silent_clients_are_disconnected() {
         let (mut client, served) = connect(server(1));
         client.write_all(request.as_bytes()).await.expect("it fits");
         let took = seconds_until_end(served).await;
-        assert!(matches!(took, Some(75..=85)), "{request:?}: {took:?}");
+        assert_eq!(took, Some(75), "{request:?}");
     }
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let _client = std::net::TcpStream::connect(listener.local_addr().expect("an address")).expect("it listens");
