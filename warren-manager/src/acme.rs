@@ -104,9 +104,16 @@ struct Managed {
     certificate: Option<Certificate>,
     /// Identifies the current certificate. `None` if it is from another server.
     id: Option<CertificateIdentifier<'static>>,
-    /// Whether it is from the staging server, although another server is configured now. It is then replaced, because
-    /// no client trusts it.
+    /// Whether it is from a server that was configured earlier. It is then replaced at once: clients may not trust it.
     is_leftover: bool,
+}
+
+/// Whether an owner's certificate is from a server that was configured earlier. A trial of the staging server, which no
+/// client trusts, replaces none.
+fn is_leftover(options: &Options, state: &State, owner: &CertificateOwner) -> bool {
+    let secret = state.secret_named(owner.stack(), SecretKind::Secret, owner.secret_name());
+    let issued_by = secret.and_then(|secret| secret.labels.get(DIRECTORY));
+    options.directory != STAGING && issued_by.is_some_and(|directory| *directory != options.directory)
 }
 
 /// The outcome of the orders for one owner.
@@ -197,8 +204,15 @@ impl Issuer {
     /// Returns the certificates that come from the server, except those that have to wait after a request.
     fn managed(&self, options: &Options, state: &State) -> Vec<Managed> {
         let now = self.admission.environment.now();
-        let managed = CertificateOwner::all(state).filter(|owner| owner.certification().retry_at <= now);
-        managed.map(|owner| self.with_certificate(options, state, owner)).collect()
+        let is_ready = |owner: &CertificateOwner| {
+            let request = owner.certification();
+            // The pause after a success spares the former server, not this one.
+            request.retry_at <= now || (request.failures == 0 && is_leftover(options, state, owner))
+        };
+        CertificateOwner::all(state)
+            .filter(is_ready)
+            .map(|owner| self.with_certificate(options, state, owner))
+            .collect()
     }
 
     /// Reads the current certificate of an owner.
@@ -208,7 +222,7 @@ impl Issuer {
         let certificate = pem.and_then(|pem| Certificate::read(&pem).ok());
         let issued_by = secret.and_then(|it| it.labels.get(DIRECTORY));
         let is_from_server = issued_by == Some(&options.directory);
-        let is_leftover = !is_from_server && issued_by.is_some_and(|directory| directory == STAGING);
+        let is_leftover = is_leftover(options, state, &owner);
         let own = certificate.as_ref().filter(|_| is_from_server).and_then(|it| it.key.cert.first());
         let id = own.and_then(|own| CertificateIdentifier::try_from(own).ok());
         Managed { owner, certificate, id, is_leftover }
@@ -531,7 +545,7 @@ mod tests {
         assert!(!is_shared(&managed, "a.example", day(1)), "it is from another server");
         assert!(!managed.is_due(&Suggestions::default(), day(1)));
         managed.is_leftover = true;
-        assert!(managed.is_due(&Suggestions::default(), day(1)), "one from the staging server is replaced at once");
+        assert!(managed.is_due(&Suggestions::default(), day(1)), "one from a former server is replaced at once");
     }
 
     #[test]

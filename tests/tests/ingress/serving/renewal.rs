@@ -130,3 +130,27 @@ fn the_acme_server_is_reached_through_a_proxy() {
         world.warren(&["secret", "ls"]).succeeded().contains("acme-account").then_some(())
     });
 }
+
+#[test]
+fn certificates_of_a_former_acme_server_are_replaced() {
+    let mut world = World::with_containerd("ingress-former");
+    let wait_trusted = |roots: &str| {
+        until_within(ATTEMPT, "the site has this server's certificate", || {
+            (curl(&["--cacert", roots, "https://a.example/"]).code == 0).then_some(())
+        });
+    };
+    let former = Acme::new(&world);
+    let (servers, roots) = former.start(&world, json!({}));
+    world.start_manager_as(former.manager_command(&world, former.api));
+    world.start_agent(&[]);
+    world.wait_ready();
+    apply_site(&world, &["a.example"]);
+    wait_trusted(&roots);
+
+    let _ = world.manager.take().expect("it runs").terminate();
+    drop(servers);
+    let next = Acme::new(&world);
+    let (_servers, roots) = next.start(&world, json!({}));
+    world.start_manager_as(next.manager_command(&world, next.api));
+    wait_trusted(&roots);
+}
