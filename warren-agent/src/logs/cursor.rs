@@ -41,6 +41,8 @@ pub(super) struct Excerpt {
     pub(super) end: Cursor,
     /// Whether it reaches the end of the log.
     pub(super) is_all: bool,
+    /// Until when an incomplete line at the end of the log is held back.
+    pub(super) waits_until: Option<SystemTime>,
 }
 
 impl Cursor {
@@ -109,7 +111,7 @@ impl Cursor {
 
         if may_grow && assembler.waiting_since().is_some_and(|since| since.elapsed().is_ok_and(|age| age < PATIENCE)) {
             excerpt.lines.truncate(whole);
-            return Ok(excerpt);
+            return Ok(Excerpt { waits_until: assembler.waiting_since().map(|since| since + PATIENCE), ..excerpt });
         }
         excerpt.lines.extend(assembler.rest());
         Ok(Excerpt { end: self, is_all: true, bytes, ..excerpt })

@@ -52,6 +52,8 @@ struct Tailed {
     is_saved: bool,
     /// Size and time of its newest file when all was read.
     read_at: Option<(u64, SystemTime)>,
+    /// Until when an incomplete line at its end is held back, unless the log grows or ends.
+    waits_until: Option<SystemTime>,
     has_warned: bool,
 }
 
@@ -167,17 +169,19 @@ impl Tailed {
     fn open(directory: &Path) -> Option<Self> {
         let owner = Owner::read(directory).filter(|owner| !owner.name.is_empty())?;
         let cursor = Cursor::load(directory).unwrap_or(Cursor::OLDEST);
-        Some(Self { owner, cursor, is_saved: true, read_at: None, has_warned: false })
+        Some(Self { owner, cursor, is_saved: true, read_at: None, waits_until: None, has_warned: false })
     }
 
     fn read(&mut self, id: &str, directory: &Path, batch: &mut ExportBatch) -> io::Result<()> {
         let newest = fs::metadata(directory.join(FILE)).and_then(|file| Ok((file.len(), file.modified()?)));
         let newest = Some(newest.unwrap_or((0, SystemTime::UNIX_EPOCH)));
-        if newest == self.read_at {
+        let is_overdue = self.waits_until.is_some_and(|at| at <= SystemTime::now() || !super::is_written(directory));
+        if newest == self.read_at && !is_overdue {
             return Ok(());
         }
         let excerpt = self.cursor.read(directory, BATCH_BYTES - batch.bytes)?;
-        self.read_at = newest.filter(|_| excerpt.is_all);
+        self.read_at = newest.filter(|_| excerpt.is_all || excerpt.waits_until.is_some());
+        self.waits_until = excerpt.waits_until;
         self.is_saved &= excerpt.end == self.cursor;
         self.cursor = excerpt.end;
 
@@ -194,5 +198,32 @@ impl Tailed {
             });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logs::{OWNER, writer::Rotating};
+
+    #[test]
+    fn a_line_that_waits_for_its_end_is_not_read_again() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut writer = Rotating::new(directory.path().to_owned(), 1000, 2);
+        for entry in ["F one", "P tw"] {
+            writer.write(format!("{} stdout {entry}\n", prost_types::Timestamp::from(SystemTime::now())).as_bytes());
+        }
+        fs::write(directory.path().join(OWNER), r#"{"service": "s", "slot": 1, "name": "web"}"#).expect("writable");
+        let mut log = Tailed::open(directory.path()).expect("it has an owner");
+        let mut lines = || {
+            // So any read yields the first line.
+            log.cursor = Cursor::OLDEST;
+            let mut batch = ExportBatch::default();
+            log.read("id", directory.path(), &mut batch).expect("readable");
+            batch.containers.iter().map(|container| container.lines.len()).sum::<usize>()
+        };
+        assert_eq!([lines(), lines()], [1, 0]);
+        drop(writer);
+        assert_eq!(lines(), 2);
     }
 }
