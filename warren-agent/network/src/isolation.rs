@@ -284,7 +284,7 @@ impl Family<'_> {
         condition
     }
 
-    /// Refuses all that internal containers send, except replies and what is for the cluster's networks or the resolver.
+    /// Refuses the flows that internal containers have begun, except those to the cluster's networks or the resolver.
     fn add_internal(&mut self, internal: &BTreeSet<IpAddr>, cluster: &[IpNet]) {
         if internal.is_empty() {
             return;
@@ -295,7 +295,7 @@ impl Family<'_> {
             self.rules.add(&set, address.to_string(), None);
         }
         let mut checks =
-            vec!["ct direction reply return".to_owned(), format!("ip daddr {RESOLVER} th dport 53 return")];
+            vec![format!("ct original {ip} saddr != @{set} return"), format!("ip daddr {RESOLVER} th dport 53 return")];
         // Before translation: a virtual address may lead to a container in the host network.
         let networks = cluster.iter().filter(|network| network.addr().is_ipv4() == (v == 4));
         checks.extend(networks.map(|network| match v == 4 && network.contains(&self.subnet) {
@@ -303,7 +303,11 @@ impl Family<'_> {
             false => format!("ct original {ip} daddr {network} return"),
         }));
         checks.push("goto refuse".to_owned());
-        self.rules.chains.entry(INTERNAL.to_owned()).or_default().push(format!("{ip} saddr @{set} jump {chain}"));
+        self.rules.chains.entry(INTERNAL.to_owned()).or_default().extend([
+            format!("{ip} saddr @{set} jump {chain}"),
+            // A flow may be older than the setting. TCP is reset at the container's next segment, so that it notices.
+            format!("meta l4proto != tcp ct direction reply ct original {ip} saddr @{set} jump {chain}"),
+        ]);
         self.rules.chains.insert(chain, checks);
         self.rules.sets.insert(set, format!("ipv{v}_addr"));
     }

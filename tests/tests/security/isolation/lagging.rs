@@ -195,3 +195,25 @@ fn networks_hold_before_a_container_is_listed_and_after_its_service_is_deleted()
     there.list(vec![v1::ServiceEntry { id: "api".to_owned(), ..service("prod/api", &api) }], Vec::new());
     assert!(!reaches(&api, &db));
 }
+
+#[test]
+fn a_container_that_becomes_internal_receives_no_more_datagrams() {
+    let (_world, other, mut here, _there) = start("receiving");
+    let entry =
+        |internal| v1::ServiceEntry { id: "api".into(), name: "prod/api".into(), internal, ..Default::default() };
+    here.list(vec![entry(false)], Vec::new());
+    let api = here.attach("prod/api");
+    let outside = Attachment { namespace: Path::new("/run/netns").join(other.name()), addresses: Vec::new() };
+    let [client, server] = udp(&api, &outside, ADDRESSES[1].parse().expect("an address"));
+    client.send(b"?").expect("a route");
+    server.connect(until("it arrives", || server.recv_from(&mut [0]).ok()).1).expect("a route");
+    server.send(b"!").expect("a route");
+    until("the answer arrives", || client.recv(&mut [0]).ok());
+
+    here.list(vec![entry(true)], Vec::new());
+    server.send(b"!").expect("a route");
+    until("it is refused", || {
+        assert!(client.recv(&mut [0]).is_err(), "it has arrived");
+        server.recv(&mut [0]).err().filter(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    });
+}
