@@ -327,7 +327,9 @@ impl BackupRun {
     async fn verify(&mut self) {
         // This stays if it is cancelled meanwhile.
         let before = std::mem::replace(&mut self.record.error, "it was not verified".to_owned());
-        self.record.error = match self.repository.check_structure().await {
+        let own = self.record.parts().map(|part| &part.snapshot).chain([&self.record.state_snapshot]);
+        let own = Vec::from_iter(own.map(String::as_str).filter(|id| !id.is_empty()));
+        self.record.error = match self.repository.check_snapshots(&own).await {
             Ok(()) => before,
             Err(error) => format!(
                 "the repository may be damaged, and this backup with it: {error}; \

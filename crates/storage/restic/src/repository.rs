@@ -166,6 +166,19 @@ impl Repository {
         }
     }
 
+    /// Like [`Self::check_structure`], but other snapshots may lack data that the index no longer lists.
+    pub async fn check_snapshots(&self, snapshots: &[&str]) -> Result<(), Error> {
+        match self.check_structure().await {
+            // restic names the faults of its index and its files before those of snapshots. So the index is right, and
+            // `stats` fails if these need what it lacks.
+            Err(Error::Failed(first)) if first.starts_with("error for tree") => {
+                let stats = ["stats", "--quiet", "--no-lock", "--mode", "raw-data", "--"];
+                self.run(&[&stats, snapshots].concat(), TRANSFERRING).await.map(drop)
+            }
+            outcome => outcome,
+        }
+    }
+
     /// If an attempt meets a lock, repeats it without those that are 30 minutes old, or whose process on this machine has
     /// ended.
     pub(crate) async fn despite_stale_locks<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>

@@ -231,3 +231,24 @@ fn a_missing_bucket_is_created_and_a_full_one_is_a_problem() {
     let _ = project.backup("restore --stack shop --force --wait").succeeded();
     assert_eq!(project.in_db("cat /b/note"), "first\n");
 }
+
+#[test]
+fn data_that_only_an_old_backup_has_lost_spoils_no_later_one() {
+    let world = World::with_warren("backup-old-loss");
+    let project = Project::new(&world, COMPOSE);
+    let _ = project.compose("up").succeeded();
+    project.in_db("head -c 2000000 /dev/urandom >/b/note");
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    let _ = project.backup("run --wait").succeeded();
+    project.in_db("echo second >/b/note");
+    let _ = project.shell("rm $(ls -S ../repository/data/*/* | head -1)").succeeded();
+    let _ = World::run(&mut project.restic("rebuild-index")).succeeded();
+
+    // The first stores again what it shares with the old one.
+    let _ = project.backup("run --wait");
+    let _ = project.backup("run --wait").succeeded();
+    assert!(error(project.backup("check"), 1).contains("the check has failed"));
+    project.in_db("rm /b/note");
+    let _ = project.backup("restore --stack shop --force --wait").succeeded();
+    assert_eq!(project.in_db("cat /b/note"), "second\n");
+}
