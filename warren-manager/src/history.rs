@@ -22,7 +22,7 @@ mod usage;
 
 use std::{
     borrow::Cow,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -109,6 +109,11 @@ impl History {
     /// Notes the qualified names of all services without a ready container.
     pub(crate) fn note_down(&self, services: impl Iterator<Item = String>) {
         self.with(|recording, present| recording.signals.note_down(services, recording::seconds(present.now)));
+    }
+
+    /// Returns the qualified names of the services that write to a full disk.
+    pub(crate) fn with_full_disk(&self) -> BTreeSet<String> {
+        self.with(|recording, present| recording.with_full_disk(present.state))
     }
 
     /// Reads the part of a diagnosis's evidence that is measured.

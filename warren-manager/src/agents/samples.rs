@@ -91,9 +91,14 @@ impl SampleCollector {
 
     fn hear_witnesses(&self, state: &State) {
         let witnesses = self.verdicts.witnesses(state);
-        let heard: Vec<_> = self
+        let mut heard: Vec<_> = self
             .history
             .evidence(|evidence| witnesses.iter().flat_map(|service| complaints(&evidence, service)).collect());
+        // Of a service's own conditions, only this one explains errors that come at once.
+        let with_full_disk = self.history.with_full_disk();
+        for complaint in heard.iter_mut().filter(|complaint| with_full_disk.contains(&complaint.service)) {
+            complaint.culprit.get_or_insert_with(|| complaint.service.clone());
+        }
         self.verdicts.hear(state, &heard, self.store.now());
     }
 

@@ -1,13 +1,13 @@
 //! Turns the increases of a node's series into the history's tallies.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use warren_findings::ServiceSignals;
+use warren_findings::{FULL, ServiceSignals};
 use warren_measurements::{Baselines, Increase, topic};
 use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_spec::Stack;
-use warren_telemetry::{Labels, Series};
+use warren_telemetry::{Labels, Measurement, Series};
 
 use super::{
     archive::Millis,
@@ -38,6 +38,8 @@ pub(super) struct Intake {
     /// Whether the ingress's values are still those of another leader.
     awaits_ingress: bool,
     pub(super) lacks_probes: bool,
+    /// The labels of the series of containers' disks that are full.
+    pub(super) full_disks: BTreeSet<Labels>,
 }
 
 /// A series that it lacks counts from zero. So a release that begins to follow an existing metric must not trust it for that.
@@ -77,6 +79,7 @@ impl Intake {
         }
         if !readings.is_incremental {
             self.baselines.begin_reading(Duration::from_millis(now));
+            self.full_disks.clear();
         }
         let knows_ingress = now >= *self.knows_ingress_at.get_or_insert(now + INGRESS_DELAY);
         let awaited_ingress = self.awaits_ingress;
@@ -89,6 +92,10 @@ impl Intake {
                 self.knows_ingress_at = Some(now);
             }
             let Some(signal) = topic::signal(series.metric) else { continue };
+            if let (Signal::DiskUsage, Measurement::Gauge(share)) = (signal, &series.value) {
+                self.full_disks.remove(&series.labels);
+                self.full_disks.extend((*share >= FULL).then(|| series.labels.clone()));
+            }
             let subject = topic::Topic::new(signal, &series.labels);
             let archived = meaning(&subject, &series.labels);
             if archived.is_none() && !ServiceSignals::follows(signal) {

@@ -1,6 +1,9 @@
 //! Adds the nodes' reports to the archive, and notes which times they cover.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 use warren_findings::{Seconds, Signals};
@@ -114,6 +117,18 @@ impl Present<'_> {
 // === impl Recording ===
 
 impl Recording {
+    /// Returns the qualified names of the services that write to a full disk.
+    pub(super) fn with_full_disk(&self, state: &State) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for (node, reporter) in &self.nodes {
+            let services = reporter.intake.full_disks.iter().filter_map(|labels| service_of(state, labels));
+            // A node's last report stays while it is down.
+            let runs = |service: &Service| state.containers_on(node).any(|it| it.service == service.id && it.is_live());
+            names.extend(services.filter(|service| runs(service)).map(|service| service.qualified_name()));
+        }
+        names
+    }
+
     pub(super) fn new(max_size: usize) -> Self {
         Self {
             archive: Archive::new(max_size),

@@ -18,7 +18,7 @@ mod window;
 pub use diagnosis::{Diagnosis, Evidence, complaints};
 pub use signals::{Seconds, ServiceSignals, Signals, UsualValues};
 pub use summary::Summary;
-pub use window::{INTERVAL, LENGTH, Reading, Window};
+pub use window::{FULL, INTERVAL, LENGTH, Reading, Window};
 
 #[cfg(test)]
 mod tests;

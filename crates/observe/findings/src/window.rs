@@ -36,7 +36,7 @@ const MIN_WAITING: f64 = 0.05;
 const NEAR_LIMIT: f64 = 0.9;
 const NEARLY_FULL: f64 = 0.95;
 /// The share from which a disk's writes may fail.
-pub(crate) const FULL: f64 = 0.99;
+pub const FULL: f64 = 0.99;
 
 /// The series of a node at one time.
 #[derive(Debug)]

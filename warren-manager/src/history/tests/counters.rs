@@ -67,3 +67,23 @@ fn the_largest_numbers_saturate() {
     assert_eq!(scene.failures("refused"), u64::MAX);
     assert_eq!(scene.charts("web", DAY).start_times.unwrap().counts, [u32::MAX]);
 }
+
+#[test]
+fn a_disk_is_full_until_a_report_says_otherwise() {
+    let mut scene = Scene::new();
+    let disk = |path, share| {
+        let labels = [("service", "web"), ("path", path)];
+        Series::new("warren_container_disk_usage_ratio", &labels, Measurement::Gauge(share))
+    };
+    for (what, is_incremental, series, is_full) in [
+        ("nearly full", false, vec![disk("/data", 0.97), disk("/logs", 0.1)], false),
+        ("full", true, vec![disk("/data", 1.0)], true),
+        ("another disk changes", true, vec![disk("/logs", 0.2)], true),
+        ("cleaned up", true, vec![disk("/data", 0.5)], false),
+        ("full again", true, vec![disk("/data", 0.995)], true),
+        ("unmounted", false, vec![disk("/logs", 0.2)], false),
+    ] {
+        scene.after(2 * SECOND).send("a", is_incremental, &series);
+        assert_eq!(scene.recording.with_full_disk(&scene.state).contains("web"), is_full, "{what}");
+    }
+}
