@@ -2,6 +2,7 @@
 
 mod following;
 mod sleeping;
+mod waking;
 mod with_database;
 
 use serde_json::Value;

@@ -24,9 +24,8 @@ use warren_spec::{AllowedClient, Stack, is_network_name};
 use super::{
     CONTAINER_LINKS, PROBE_LINKS, RESOLVER,
     pool::NODE,
-    ruleset::{ESTABLISHED, INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside, service_chain},
+    ruleset::{ESTABLISHED, INTERNAL, ISOLATION, PUBLISHED, SUBNET, holding, outside, service_chain},
     table::Rules,
-    waking,
 };
 use crate::directory::{Addressing, Tables, addresses};
 
@@ -88,7 +87,7 @@ pub(super) fn add(
     // A virtual address has clients only on this node. A container that the service would refuse is refused at once.
     let sleepers = Vec::from_iter(tables.services.values().filter(|service| service.holds_clients()));
     for service in &sleepers {
-        let others = vec![format!("iifname \"{CONTAINER_LINKS}*\" return"), waking::hold(service)];
+        let others = vec![format!("iifname \"{CONTAINER_LINKS}*\" return"), holding::hold(service)];
         rules.chains.insert(service_chain(service), others);
     }
     for subnet in addressing.subnets.iter().copied() {
@@ -243,7 +242,7 @@ impl Family<'_> {
 
     /// Lets the clients of a sleeping service wait for it.
     fn add_sleeper(&mut self, service: &v1::ServiceEntry, services: &ListedServices<'_>) {
-        let holds = self.admit(&service.name, services, &waking::hold(service));
+        let holds = self.admit(&service.name, services, &holding::hold(service));
         self.rules.chains.entry(service_chain(service)).or_default().splice(..0, holds);
     }
 

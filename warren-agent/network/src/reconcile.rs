@@ -27,7 +27,7 @@ use super::{
     ping,
     pool::Pool,
     resets,
-    ruleset::{self, BlockedEndpoints},
+    ruleset::{self, BlockedEndpoints, holding},
     table::Rules,
     waking,
     wireguard::WireGuard,
@@ -54,6 +54,8 @@ struct AppliedState {
     /// The node's address that the overlay was set up for.
     address: Option<IpAddr>,
     rules: Option<LoadedRules>,
+    /// Whether the kernel is known to accept the rules that hold the clients of sleeping services.
+    can_hold: bool,
     /// The rules for connections that are reset, as they were rendered.
     resets: Option<String>,
     listeners: Listeners,
@@ -468,6 +470,13 @@ impl Network {
         let (mut rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
         if isolated.is_enforced {
             isolation::add(&mut rules, addressing, tables, &isolated.services, link.as_deref());
+        }
+        // One rule that the kernel lacks would fail the whole table.
+        if !applied.can_hold && tables.services.values().any(|service| service.holds_clients()) {
+            applied.can_hold = host::check_rules(&holding::holding_rules("trial")).await.is_ok();
+        }
+        if !applied.can_hold {
+            holding::refuse_instead(&mut rules);
         }
         if conflicts != self.changing().conflicts {
             for conflict in &conflicts {

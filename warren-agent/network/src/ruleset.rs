@@ -8,6 +8,7 @@
 //! - An IPv4 address of the container network that is in no node's subnet is outside the cluster.
 
 mod guards;
+pub(super) mod holding;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,6 @@ use super::{
     balance::{Target, forward},
     listeners::Listeners,
     table::Rules,
-    waking,
 };
 use crate::directory::{Addressing, Tables, addresses, published};
 
@@ -83,12 +83,13 @@ pub(super) fn render(
     let mut conflicts = Vec::new();
     let mut owners = BTreeMap::<(u32, &'static str), &str>::new();
     let mut rules = Rules::default();
+    holding::add_room(&mut rules);
     for service in tables.services.values() {
         let chain = service_chain(service);
         let serving: Vec<_> = service.serving().collect();
-        let holding = service.holds_clients().then(|| vec![waking::hold(service)]);
-        if holding.is_some() {
-            waking::add_chain(&mut rules, service);
+        let is_holding = service.holds_clients();
+        if is_holding {
+            holding::add_chain(&mut rules, service);
         } else if serving.is_empty() {
             // Connections to it are rejected like those to any unused virtual address.
             continue;
@@ -98,7 +99,7 @@ pub(super) fn render(
         for address in service.virtual_addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
         }
-        rules.chains.insert(chain, holding.clone().unwrap_or_else(|| forward(None, &targets)));
+        rules.chains.insert(chain, if is_holding { vec![holding::hold(service)] } else { forward(None, &targets) });
         // The weights of a deployment come first: a canary must not get all clients of its node.
         let stays_local = service.prefer_local
             && serving.iter().all(|endpoint| endpoint.weight.is_none_or(|weight| weight == 100))
@@ -120,7 +121,8 @@ pub(super) fn render(
                 .flat_map(|(endpoint, to)| Target::all(endpoint, (u32::from(to) != port.host_port).then_some(to)))
                 .collect();
             let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
-            let forwarding = holding.clone().unwrap_or_else(|| forward(Some(protocol), &targets));
+            let forwarding =
+                if is_holding { holding::hold_at_port(addressing, service) } else { forward(Some(protocol), &targets) };
             if forwarding.is_empty() {
                 continue;
             }
@@ -133,6 +135,9 @@ pub(super) fn render(
                 conflicts.push(conflict(Some((*other).to_owned())));
             } else {
                 owners.insert((port.host_port, protocol), &service.name);
+                if is_holding {
+                    holding::add_port(&mut rules, service, port.host_port);
+                }
                 for address in listeners.on_loopback((port.host_port, protocol)) {
                     rules.add("private", format!("{address} . {protocol} . {}", port.host_port), None);
                 }
@@ -211,6 +216,9 @@ pub(super) fn service_chain(service: &v1::ServiceEntry) -> String {
 /// Adds the rules for source addresses of connections (source NAT).
 fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overlay: Option<&str>) {
     out.push_str("  chain postrouting {\n    type nat hook postrouting priority srcnat; policy accept;\n");
+    for (ip, room) in holding::room_addresses(addressing) {
+        let _ = writeln!(out, "    {ip} daddr {room} goto {}", holding::WAITING);
+    }
     for (is_v4, word, hairpin) in [(true, "ip", "hairpin4"), (false, "ip6", "hairpin6")] {
         let Some(own) = node.iter().find(|address| address.is_ipv4() == is_v4) else { continue };
         // If a container connects to itself through its service, the reply must pass the node to be translated back.

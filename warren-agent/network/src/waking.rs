@@ -1,7 +1,4 @@
-//! Holds the clients of sleeping services, and finds out that there are any (ADR 71).
-//!
-//! A rule drops a client's SYN, which its kernel repeats until the service has an endpoint, and logs the service's id to
-//! this process. The node keeps nothing for a waiting client.
+//! Finds out which sleeping services have clients, from what the rules of `ruleset::holding` log (ADR 71).
 
 use std::{io, time::Duration};
 
@@ -15,47 +12,51 @@ use rtnetlink::{
 };
 use warren_proto::v1;
 
-use super::{Error, Network, exchange, host, table::Rules};
+use super::{
+    Error, Network,
+    attach::link_name,
+    exchange, host,
+    ruleset::holding::{GROUP, holding_rules, room_addresses},
+};
 use crate::directory::Tables;
 
-/// The group of nfnetlink_log: "WR" in ASCII.
-const GROUP: u16 = 0x5752;
-/// Delay before the kernel's support is tried again.
+/// Delay before the kernel's support is tried again, and interval at which the waiting room is checked.
 const RETRY: Duration = Duration::from_secs(5);
-
-/// Returns the verdict that makes a client wait for a service.
-pub(super) fn hold(service: &v1::ServiceEntry) -> String {
-    format!("goto wake-{}", service.id)
-}
-
-/// Adds the chain that [`hold`] leads to. What is not a new TCP connection leaves it untranslated, and is refused.
-pub(super) fn add_chain(rules: &mut Rules, service: &v1::ServiceEntry) {
-    rules.chains.insert(format!("wake-{}", service.id), holding_rules(&service.id).into());
-}
-
-fn holding_rules(id: &str) -> [String; 2] {
-    const SYN: &str = "tcp flags & (syn | ack) == syn";
-    [format!("{SYN} limit rate 5/second log prefix \"{id}\" group {GROUP}"), format!("{SYN} drop")]
-}
+/// Stands in for a container's id in the names of the waiting room's link and namespace.
+const ROOM: &str = "-wake";
 
 fn has_sleepers(tables: &Tables) -> bool {
     tables.services.values().any(v1::ServiceEntry::may_sleep)
 }
 
-/// Listens for waiting clients, from when there is a service that may sleep. Never ends.
+/// Listens for waiting clients while there is a service that may sleep. Never ends.
 pub(super) async fn watch(network: Network) {
     let mut tables = network.0.directory.tables();
     loop {
-        if !has_sleepers(&tables.borrow()) {
-            network.changing().wake_problem = None;
-        }
-        // Cannot fail: the network has the sender.
+        // Neither wait can fail: the network has the sender.
         let _ = tables.wait_for(has_sleepers).await;
-        let Err(error) = network.listen_for_clients().await;
-        let problem =
-            format!("services cannot sleep: {error}; check that the kernel has nft_log, nft_limit and nfnetlink_log");
-        network.changing().wake_problem = Some(problem);
-        tokio::time::sleep(RETRY).await;
+        tokio::select! {
+            () = async { drop(tables.wait_for(|tables| !has_sleepers(tables)).await) } => {}
+            () = network.serve_sleepers() => {}
+        }
+        network.changing().wake_problem = None;
+        if let Err(error) = network.disconnect(ROOM).await {
+            tracing::warn!(%error, "cannot remove the link for the clients of sleeping services");
+        }
+    }
+}
+
+/// Says what an admin can do about an error, if its cause is known.
+fn advice(error: &Error) -> &'static str {
+    match error {
+        Error::Rules(_) => "; load the modules nft_log and nft_limit",
+        Error::Io { source, .. } => match source.raw_os_error() {
+            // The kernel answers so if another socket is bound to the group.
+            Some(libc::EPERM | libc::EBUSY) => "; another program has that group: configure it to use another one",
+            Some(libc::EINVAL | libc::EPROTONOSUPPORT) => "; load the module nfnetlink_log",
+            _ => "",
+        },
+        _ => "",
     }
 }
 
@@ -80,14 +81,48 @@ impl Network {
         self.changing().wake_problem.clone().map_or(Ok(()), Err)
     }
 
+    /// Never ends.
+    async fn serve_sleepers(&self) {
+        loop {
+            let Err(error) = self.listen_for_clients().await;
+            self.changing().wake_problem = Some(format!("services cannot sleep: {error}{}", advice(&error)));
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn ensure_room(&self) -> Result<(), Error> {
+        let (link, namespace) = (link_name(ROOM), self.namespace(ROOM));
+        if host::exists(&namespace) && self.0.netlink.index(&link).await?.is_some() {
+            return Ok(());
+        }
+        let addressing = self.0.directory.addressing().ok_or(Error::NoSubnet)?;
+        let addresses = Vec::from_iter(room_addresses(&addressing).map(|(_, address)| address));
+        self.0.netlink.remove_link(&link).await?;
+        self.disconnect(ROOM).await?;
+        let connected = self.connect(&link, &namespace, &addresses).await;
+        if connected.is_err() {
+            self.disconnect(ROOM).await?;
+        }
+        connected
+    }
+
     async fn listen_for_clients(&self) -> Result<std::convert::Infallible, Error> {
         let failed = |source| Error::Io { action: format!("listening to nflog group {GROUP}"), source };
         let socket = bind().map_err(failed)?;
-        // One rule that the kernel lacks would fail the whole table, so the leader must hear of it before there is any.
+        // The leader must hear of a kernel that cannot hold clients before a service falls asleep.
         host::check_rules(&holding_rules("trial")).await?;
-        self.changing().wake_problem = None;
+        let mut check = tokio::time::interval(RETRY);
         loop {
-            match socket.recv_from_full().await {
+            let received = tokio::select! {
+                biased;
+                _ = check.tick() => {
+                    self.ensure_room().await?;
+                    self.changing().wake_problem = None;
+                    continue;
+                }
+                received = socket.recv_from_full() => received,
+            };
+            match received {
                 Ok((bytes, _)) => {
                     let id =
                         logged_prefix(&bytes).filter(|id| self.0.directory.tables().borrow().services.contains_key(id));

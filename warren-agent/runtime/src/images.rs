@@ -88,6 +88,8 @@ pub struct Images {
     gates: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
     /// Names of images from which containers are being created.
     held: Keyed<()>,
+    /// Names of images that containers will need again; `None` until the managers have said which.
+    kept: Arc<Mutex<Option<BTreeSet<String>>>>,
     /// Whether unused images are removed when disk space is short.
     evicts: bool,
 }
@@ -106,6 +108,7 @@ impl Images {
             pulls: Arc::default(),
             gates: Arc::default(),
             held: Keyed::default(),
+            kept: Arc::default(),
             evicts: false,
         }
     }

@@ -28,10 +28,10 @@ use crate::{
     host::HostPaths,
     lease::{self, Leases},
     logs::Logs,
+    masks::Masks,
     network::Network,
     probes::{self, Groups, LISTENERS_PART, LifecycleEvent, LifecycleEventKind, Maps},
     runtime::{self, Containerd, FoundContainer, Images, TaskState},
-    masks::Masks,
     secrets::Secrets,
     volumes::Volumes,
 };
@@ -255,6 +255,9 @@ impl Supervisor {
         self.sequence = Some(message.results_in);
         if complete || message.kept_logs.is_some() {
             self.shared.logs.keep(message.kept_logs.unwrap_or_default().container_ids);
+        }
+        if complete || message.kept_images.is_some() {
+            self.shared.images.keep(message.kept_images.unwrap_or_default().names);
         }
         if complete || message.kept_roots.is_some() {
             *self.shared.kept_roots.lock().unwrap_or_else(PoisonError::into_inner) =

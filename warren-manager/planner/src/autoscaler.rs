@@ -1,7 +1,9 @@
 //! Decides how many replicas a service with `autoscale` has, and when it sleeps and wakes. See ADR 71.
 //!
 //! ```text
-//! Awake <-> FallingAsleep -> Asleep -> Waking -> Awake
+//! Awake <-> FallingAsleep -> Asleep -> Waking -> Awake    when it is idle, and then needed
+//! Awake -> Asleep                                         when its containers have completed
+//! Awake -> Waking                                         when they have failed, and a client comes
 //! ```
 //!
 //! Unknown is not idle: without reports, nothing is scaled down or put to sleep. Times are the leader's uptime, which no
@@ -10,19 +12,22 @@
 mod demand;
 #[cfg(test)]
 mod tests;
+mod usage;
+mod waking;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use warren_manager_state::{
-    Container, Desired, Mode, Scaling, ScalingStep, Service, State,
+    ClientRefusal, Container, Desired, Mode, SCHEMA_20, Scaling, ScalingStep, Service, State,
     clock::Timestamp,
     duration,
     ids::{NodeId, ServiceId},
 };
 use warren_proto::v1::{self, ScalingPhase};
-use warren_spec::{WAKE_TIMEOUT, coarse};
+use warren_spec::coarse;
 
-use self::demand::{Demands, Usage};
+pub use self::demand::unreachable_target;
+use self::{demand::Demands, usage::Served};
 
 /// Interval at which the load is sampled, and at which the planner must run.
 pub const TICK: Duration = Duration::from_secs(1);
@@ -32,8 +37,6 @@ pub const REPORT_LASTS: Duration = Duration::from_secs(10);
 const TRANSIT: Duration = Duration::from_secs(1);
 /// A service that has not fallen asleep in this time takes clients again, so that they do not depend on the leader.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time from a container's readiness in which its CPU is ignored: it goes to filling caches and compiling.
-const WARM_UP: Duration = Duration::from_secs(10);
 
 /// A node's latest report.
 #[derive(Clone, Debug)]
@@ -76,13 +79,19 @@ pub struct Autoscaler(BTreeMap<ServiceId, Track>);
 
 #[derive(Debug)]
 struct Track {
-    phase: ScalingPhase,
-    phase_since: Duration,
+    /// When this changes, the track begins again.
+    stage: (ScalingPhase, Option<ClientRefusal>),
+    stage_since: Duration,
     /// Since when all nodes have known this phase.
     confirmed_at: Option<Duration>,
     /// When anything but its containers' own clients last kept the service awake.
     needed_at: Duration,
+    /// Since when a container has been due, but not ready. After `WAKE_TIMEOUT`, clients are refused.
+    unready_since: Duration,
+    /// When it was last awake, and so about when its containers were told to stop. This outlasts the stages.
+    awake_at: Duration,
     demands: Demands,
+    served: Served,
 }
 
 /// One service in one round.
@@ -101,8 +110,12 @@ impl Autoscaler {
         let mut plan = ScalingPlan::default();
         let mut earlier = std::mem::take(&mut self.0);
         for (service, scaling) in state.autoscaled().filter(|(service, _)| !service.spec.is_idle()) {
-            let track = earlier.remove(&service.id).filter(|track| track.phase == scaling.phase);
-            let mut track = track.unwrap_or_else(|| Track::new(scaling.phase, observed.uptime));
+            let fresh = Track::new(scaling, observed.uptime);
+            let mut track = match earlier.remove(&service.id) {
+                Some(track) if track.stage == fresh.stage => track,
+                Some(Track { awake_at, .. }) => Track { awake_at, ..fresh },
+                None => fresh,
+            };
             ServiceRound { state, service, scaling, observed }.plan(&mut track, &mut plan);
             self.0.insert(service.id.clone(), track);
         }
@@ -113,8 +126,17 @@ impl Autoscaler {
 // === impl Track ===
 
 impl Track {
-    fn new(phase: ScalingPhase, uptime: Duration) -> Self {
-        Self { phase, phase_since: uptime, confirmed_at: None, needed_at: uptime, demands: Demands::default() }
+    fn new(scaling: &Scaling, uptime: Duration) -> Self {
+        Self {
+            stage: (scaling.phase, scaling.refusal),
+            stage_since: uptime,
+            confirmed_at: None,
+            needed_at: uptime,
+            unready_since: uptime,
+            awake_at: uptime,
+            demands: Demands::default(),
+            served: Served::default(),
+        }
     }
 }
 
@@ -122,17 +144,17 @@ impl Track {
 
 impl<'a> ServiceRound<'a> {
     fn plan(&self, track: &mut Track, plan: &mut ScalingPlan) {
-        let (replicas, uptime) = (self.scaling.replicas, self.observed.uptime);
+        if matches!(self.scaling.phase, ScalingPhase::Awake | ScalingPhase::FallingAsleep) {
+            track.awake_at = self.observed.uptime;
+        }
         let step = match self.scaling.phase {
-            ScalingPhase::Awake | ScalingPhase::Unspecified => self.while_awake(track, plan),
-            ScalingPhase::FallingAsleep => self.while_falling_asleep(track),
-            ScalingPhase::Asleep => self.need().map(|why| self.step(ScalingPhase::Waking, replicas, why)),
-            // After the timeout it is a service without a ready container: that refuses clients, and is a problem.
-            ScalingPhase::Waking => {
-                let answers = self.serving().any(|container| container.status.answers());
-                let is_over = answers || uptime - track.phase_since >= WAKE_TIMEOUT;
-                is_over.then(|| self.step(ScalingPhase::Awake, replicas, String::new()))
+            ScalingPhase::Awake | ScalingPhase::Unspecified => {
+                let by_load = self.while_awake(track, plan);
+                self.follow_outage(track).or(by_load)
             }
+            ScalingPhase::FallingAsleep => self.while_falling_asleep(track),
+            ScalingPhase::Asleep => self.need().map(|why| self.step(ScalingPhase::Waking, self.scaling.replicas, why)),
+            ScalingPhase::Waking => self.while_waking(track, plan),
         };
         plan.steps.extend(step);
     }
@@ -140,7 +162,8 @@ impl<'a> ServiceRound<'a> {
     fn while_awake(&self, track: &mut Track, plan: &mut ScalingPlan) -> Option<ScalingStep> {
         let (replicas, uptime) = (self.scaling.replicas, self.observed.uptime);
         let targets = self.service.spec.autoscale?;
-        track.demands.record(uptime, replicas, &targets, self.usage());
+        let usage = self.usage(&mut track.served);
+        track.demands.record(uptime, replicas, &targets, usage);
         let mut remarks = Vec::from_iter(track.demands.describe());
 
         let mut is_idle = false;
@@ -161,6 +184,7 @@ impl<'a> ServiceRound<'a> {
                 }
             }
         }
+        remarks.extend(self.scaling.refusal.map(|why| format!("refuses clients: {why}")));
         plan.remarks.insert(self.service.id.clone(), remarks.join("; "));
         if is_idle {
             return Some(self.step(ScalingPhase::FallingAsleep, replicas, String::new()));
@@ -174,7 +198,7 @@ impl<'a> ServiceRound<'a> {
 
     /// A client may have got through before its node began to hold them, so only later reports prove that there is none.
     fn while_falling_asleep(&self, track: &mut Track) -> Option<ScalingStep> {
-        let is_overdue = self.observed.uptime - track.phase_since >= PROOF_TIMEOUT;
+        let is_overdue = self.observed.uptime - track.stage_since >= PROOF_TIMEOUT;
         if is_overdue || !self.idle_for().is_ok_and(|idle_for| idle_for >= self.idle_after()) {
             return Some(self.step(ScalingPhase::Awake, self.scaling.replicas, String::new()));
         }
@@ -187,8 +211,13 @@ impl<'a> ServiceRound<'a> {
     }
 
     fn step(&self, phase: ScalingPhase, replicas: u32, why: String) -> ScalingStep {
-        let service = self.service.id.clone();
-        ScalingStep { service, version: self.scaling.version, phase, replicas, why, at: self.observed.now }
+        let Scaling { version, refusal, .. } = *self.scaling;
+        ScalingStep { service: self.service.id.clone(), version, phase, replicas, refusal, why, at: self.observed.now }
+    }
+
+    /// Whether clients wait whenever no container is ready. Managers of an earlier release hold them only around a sleep.
+    fn is_on_call(&self) -> bool {
+        self.service.spec.may_sleep() && self.state.schema() >= SCHEMA_20
     }
 
     fn idle_after(&self) -> Duration {
@@ -200,6 +229,7 @@ impl<'a> ServiceRound<'a> {
     fn need(&self) -> Option<String> {
         let runs = |dependant: &Service| match dependant.spec.mode {
             Mode::Job => self.state.runs_of(&dependant.id).any(|run| run.is_active()),
+            _ if self.state.phase_of(&dependant.id) == ScalingPhase::Waking => true,
             _ => !self.state.is_idle(dependant) && !self.has_ended(dependant),
         };
         let dependant = self.state.dependants_of(self.service).find(|dependant| runs(dependant));
@@ -226,7 +256,7 @@ impl<'a> ServiceRound<'a> {
             return Err("it is being updated".to_owned());
         }
         if self.has_ended(self.service) {
-            return Err("it has ended, and its restart policy leaves it so".to_owned());
+            return Err("it has ended, and the next client starts it again".to_owned());
         }
         // Sleep must not hide a failure. A container that no node has room for is none.
         let mut placed = self.state.containers_of(&self.service.id).filter(|container| container.holds_resources());
@@ -239,21 +269,12 @@ impl<'a> ServiceRound<'a> {
         times.min().flatten().ok_or_else(|| "a node does not report its requests".to_owned())
     }
 
-    /// Returns the load of its ready containers.
-    fn usage(&self) -> Usage {
-        let mut usage = Usage::default();
-        for container in self.serving() {
-            let load = self.load_of(container).map(|(_, load)| load);
-            let is_warm = self.observed.now.since(container.status.serves_since()) >= WARM_UP;
-            usage.cpu_millis.add(load.map(|load| if is_warm { load.cpu_millis } else { 0.0 }));
-            usage.requests.add(load.and_then(|load| load.requests_per_second));
-        }
-        usage
+    fn containers(&self) -> impl Iterator<Item = &'a Container> + use<'a> {
+        self.state.containers_of(&self.service.id).map(AsRef::as_ref)
     }
 
     fn serving(&self) -> impl Iterator<Item = &'a Container> + use<'a> {
-        let own = self.state.containers_of(&self.service.id).map(AsRef::as_ref);
-        own.filter(|container: &&Container| container.is_live() && container.status.serves())
+        self.containers().filter(|container| container.is_live() && container.status.serves())
     }
 
     /// Returns a container's load and when it was reported, unless that is too long ago.

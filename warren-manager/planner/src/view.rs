@@ -6,7 +6,7 @@ use warren_manager_state::{
     Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, Service, State, duration,
     ids::NodeId,
 };
-use warren_proto::v1::MountType;
+use warren_proto::v1::{MountType, ScalingPhase};
 
 use super::{
     fencing::{fenced_after, give_up},
@@ -162,6 +162,14 @@ impl<'a> ServiceView<'a> {
     fn starts_first(&self) -> bool {
         let may_overlap = self.state.stops_first(&self.service.stack, &self.service.spec).is_none();
         self.service.spec.update_policy().bounds(1, may_overlap).surge > 0
+    }
+
+    /// Whether a service that is waking need not wait until a container has stopped, because it takes over nothing.
+    pub(super) fn may_wake_beside(&self, stopping: &Container) -> bool {
+        self.state.phase_of(&self.service.id) == ScalingPhase::Waking
+            && stopping.desired != Desired::Running
+            && stopping.root.is_none()
+            && self.starts_first()
     }
 
     /// Whether a container is being drained or stopped on a node that is not down.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use warren_proto::v1::{self, AssignmentKind};
+use warren_spec::ImageName;
 
 use crate::{
     clock::Timestamp,
@@ -27,6 +28,7 @@ pub(super) struct Assigned {
     /// The containers whose logs the agent keeps.
     kept_logs: v1::KeptLogs,
     kept_roots: v1::KeptRoots,
+    kept_images: v1::KeptImages,
     sequence: u64,
     /// Ended containers that the agent had when the session began.
     ended: BTreeSet<ContainerId>,
@@ -64,7 +66,14 @@ impl Assigned {
             None => self.ended.contains(&container.id),
         };
         let node = state.node(container.node.as_ref()?)?;
-        let may_restart = has_it && node.can_run(container.stack(), &container.revision.spec);
+        // A client may have woken its service before the delay was over.
+        let is_successor = |other: &Arc<Container>| {
+            (other.slot, &other.pinned) == (container.slot, &container.pinned)
+                && other.is_live()
+                && other.creation_order() > container.creation_order()
+        };
+        let is_replaced = || state.containers_of(&container.service).any(is_successor);
+        let may_restart = has_it && !is_replaced() && node.can_run(container.stack(), &container.revision.spec);
         let service = state.service(&container.service).filter(|_| may_restart && !has_lost_port(state, container))?;
         reconciler::next_try(service, container, moment)
     }
@@ -113,13 +122,13 @@ impl Assigned {
             state.volumes_deleted_since(self.deleted_up_to).map(ToString::to_string).collect();
         self.deleted_up_to = state.revision();
         let kept = v1::KeptLogs { container_ids: state.attempts_on(node).map(ToString::to_string).collect() };
-        let kept_logs = (mem::replace(&mut self.kept_logs, kept) != self.kept_logs).then(|| self.kept_logs.clone());
-        let roots = v1::KeptRoots { ids: convert::text(state.roots_on(node)) };
-        let kept_roots =
-            (mem::replace(&mut self.kept_roots, roots) != self.kept_roots).then(|| self.kept_roots.clone());
+        let kept_logs = if_changed(&mut self.kept_logs, kept);
+        let kept_roots = if_changed(&mut self.kept_roots, v1::KeptRoots { ids: convert::text(state.roots_on(node)) });
+        let kept_images = if_changed(&mut self.kept_images, kept_images(state, node));
         let nothing = deleted_volumes.is_empty()
             && kept_logs.is_none()
             && kept_roots.is_none()
+            && kept_images.is_none()
             && changed.is_empty()
             && removed.is_empty()
             && secrets.is_empty()
@@ -142,8 +151,32 @@ impl Assigned {
             deleted_volumes,
             kept_logs,
             kept_roots,
+            kept_images,
         })
     }
+}
+
+/// Stores a list, and returns it unless it is the one that was stored.
+fn if_changed<T: Clone + PartialEq>(sent: &mut T, list: T) -> Option<T> {
+    (mem::replace(sent, list) != *sent).then(|| sent.clone())
+}
+
+/// Returns the images of the services whose containers on a node have ended: those that sleep, are stopped or have
+/// failed, and jobs.
+fn kept_images(state: &State, node: &NodeId) -> v1::KeptImages {
+    let may_start_again = |container: &&Arc<Container>| {
+        let service = state.service(&container.service);
+        container.status.state.is_terminal()
+            && service.is_some_and(|service| service.spec.container.image == container.revision.spec.image)
+    };
+    let mut names = BTreeSet::new();
+    for container in state.containers_on(node).filter(may_start_again) {
+        let spec = &container.revision.spec;
+        let Ok(name) = spec.image.parse::<ImageName>() else { continue };
+        names.extend((!spec.image_digest.is_empty()).then(|| name.at(&spec.image_digest).to_string()));
+        names.insert(name.to_string());
+    }
+    v1::KeptImages { names: names.into_iter().collect() }
 }
 
 /// Returns the value for a mount that is sent as a secret of its own, `NAME@VERSION`: agents have one value for each name.

@@ -25,7 +25,7 @@ use crate::{
     control::liveness::Liveness,
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::{ipv6_for_ports, text},
-    state::{Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, Service, State},
+    state::{Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_20, Service, State},
     store::Store,
 };
 
@@ -104,6 +104,10 @@ impl Directory {
         stale.extend(new.services().filter(changed).map(|service| service.id.clone()));
         stale.extend(self.services.keys().filter(|id| new.service(id).is_none()).cloned());
         stale.extend(Split::changed(old, new).cloned());
+        // That depends on the schema and on the nodes of volumes too.
+        let sleeps_otherwise =
+            |service: &&Service| self.services.get(&service.id).is_some_and(|known| known.sleep != sleep(new, service));
+        stale.extend(new.autoscaled().map(|(service, _)| service).filter(sleeps_otherwise).map(|it| it.id.clone()));
         let has_stacks = new.services().any(|service| !service.stack.is_default());
         if std::mem::replace(&mut self.has_stacks, has_stacks) != has_stacks {
             stale.extend(self.services.keys().cloned());
@@ -341,7 +345,8 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         standby,
         aliases: service.spec.aliases.clone(),
         serve_unready: service.spec.serve_unready,
-        scaling_duty: scaling_duty(service, phase).map(Into::into),
+        scaling_duty: scaling_duty(state, service).map(Into::into),
+        sleep: sleep(state, service),
         prefer_local: service.spec.prefer_local,
         ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),
         ..isolation
@@ -363,12 +368,34 @@ pub(super) fn has_cached_addresses(mode: v1::EndpointMode, ports: &[v1::Port]) -
     mode == v1::EndpointMode::Dnsrr || ports.iter().any(|port| !port.name.is_empty())
 }
 
-fn scaling_duty(service: &Service, phase: v1::ScalingPhase) -> Option<v1::ScalingDuty> {
-    service.spec.autoscale.map(|_| match phase {
-        v1::ScalingPhase::Awake if service.spec.may_sleep() => v1::ScalingDuty::ReportIdleness,
-        v1::ScalingPhase::Awake => v1::ScalingDuty::ReportLoad,
-        _ => v1::ScalingDuty::HoldClients,
+fn scaling_duty(state: &State, service: &Service) -> Option<v1::ScalingDuty> {
+    service.spec.autoscale?;
+    Some(if state.holds_clients(service) {
+        v1::ScalingDuty::HoldClients
+    } else if service.spec.may_sleep() {
+        v1::ScalingDuty::ReportIdleness
+    } else {
+        v1::ScalingDuty::ReportLoad
     })
+}
+
+fn sleep(state: &State, service: &Service) -> Option<v1::SleepStatus> {
+    let scaling = state.scaling(&service.id).filter(|_| service.spec.may_sleep() && state.schema() >= SCHEMA_20)?;
+    let is_asleep = matches!(scaling.phase, v1::ScalingPhase::FallingAsleep | v1::ScalingPhase::Asleep);
+    Some(v1::SleepStatus {
+        sleeps_well: is_asleep && can_wake(state, service),
+        refusal: scaling.refusal.map(|why| why.to_string()).unwrap_or_default(),
+        idle_after: service.spec.autoscale?.idle_after,
+    })
+}
+
+/// Whether nothing is known that keeps a service from waking, or those that it depends on. They have no cycle.
+fn can_wake(state: &State, service: &Service) -> bool {
+    let mut dependencies =
+        service.spec.depends_on.iter().filter_map(|it| state.service_named(&service.stack, &it.name));
+    state.obstacle_to_waking(service).is_none()
+        && state.scaling(&service.id).is_none_or(|scaling| scaling.refusal.is_none())
+        && dependencies.all(|dependency| !dependency.spec.may_sleep() || can_wake(state, dependency))
 }
 
 /// Returns the addresses that a service's containers may be using besides those of its endpoints.

@@ -11,6 +11,7 @@ use super::Context;
 use crate::{
     lookup::Scope,
     messages::validate::Invalid,
+    state::is_routine,
     telemetry::feed::{Feed, REMEMBERED},
 };
 
@@ -38,7 +39,9 @@ fn is_in(scope: &Scope, event: &v1::Event) -> bool {
 
 /// Returns the oldest revision that a client can continue from, if events after `since` have already been discarded.
 fn forgotten(remembered: &[Arc<v1::Event>], since: u64, most: usize) -> Option<u64> {
-    let oldest = remembered.first().filter(|_| remembered.len() >= most)?.revision;
+    // Older events may have outlasted routine ones.
+    let mut routine = remembered.iter().filter(|event| is_routine(&event.r#type, event.actor.is_some()));
+    let oldest = routine.next().or(remembered.first()).filter(|_| remembered.len() >= most)?.revision;
     (0 < since && since < oldest).then_some(oldest)
 }
 
@@ -137,5 +140,8 @@ mod tests {
         assert_eq!(forgotten(&all, 5, 3), None);
         assert_eq!(forgotten(&all, 4, 4), None, "nothing was forgotten yet");
         assert_eq!(forgotten(&[], 4, 3), None);
+
+        let started = Arc::new(v1::Event { revision: 9, r#type: "container.started".to_owned(), ..Default::default() });
+        assert_eq!(forgotten(&[event(2), event(5), started], 5, 3), Some(9), "those between may have been dropped");
     }
 }

@@ -16,7 +16,9 @@ use super::{
 };
 use crate::{
     admission::{changes, checks, images, second_writers, spread},
-    confinement, lookup,
+    confinement,
+    control::autoscaler::unreachable_target,
+    lookup,
     messages::validate,
     stacks::applier::Applier,
     state::{Change, Expected, Service, State, Transaction},
@@ -55,7 +57,7 @@ impl Services {
         let change = changes::create(&self.0.admission, stack, spec);
         self.write(request.request_id, change, began).await?;
         let service = self.shown(&name)?;
-        let warnings = second_writers::warnings_alone(&known, &self.0.store.view(), &service.id);
+        let warnings = warnings(&known, &self.0.store.view(), &service.id);
         Ok(v1::CreateServiceResponse { service: Some(service), warnings })
     }
 
@@ -85,7 +87,7 @@ impl Services {
         let change = changes::update(&self.0.admission, &known, spec, request.version, request.restart);
         self.write(request.request_id, change, began).await?;
         let service = self.shown(known.id.as_str())?;
-        let mut warnings = second_writers::warnings_alone(&state, &self.0.store.view(), &service.id);
+        let mut warnings = warnings(&state, &self.0.store.view(), &service.id);
         warnings.extend(unheeded_replicas(&known, &self.0.store.view()));
         Ok(v1::UpdateServiceResponse { service: Some(service), warnings })
     }
@@ -100,6 +102,13 @@ impl Services {
         let change = Change::DeleteService { id: known.id.clone(), expected: Expected::Any, ports_stay: true };
         self.write(request.request_id, change, began).await
     }
+}
+
+/// Returns the warnings about a service that was stored by itself, not with its stack.
+fn warnings(before: &State, after: &State, id: &str) -> Vec<String> {
+    let mut warnings = second_writers::warnings_alone(before, after, id);
+    warnings.extend(after.service(&id.into()).and_then(|service| unreachable_target(after, service)));
+    warnings
 }
 
 /// Warns a client that has changed the replicas of a service, if the autoscaler keeps another number.

@@ -88,6 +88,7 @@ pub(super) fn check_ingress(state: &State, ingress: &Ingress) -> Result<(), Deni
         retry: _,
         error_pages: _,
         pause: _,
+        uptime_checks: _,
     } = &ingress.spec;
     let stack = &ingress.stack;
     for (i, rule) in rules.iter().enumerate() {

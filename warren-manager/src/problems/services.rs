@@ -138,6 +138,10 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
             format!("{name} has {well} of {} containers ready{why}", status.desired),
         ));
     }
+    // Its containers exit with success, but before they answer.
+    if let Some(why) = state.scaling(&service.id).and_then(|scaling| scaling.refusal) {
+        return Some(subject.has(DEGRADED, Severity::Critical, format!("{name} cannot wake ({why})")));
+    }
     let mut restarted = serving.iter().filter(|it| it.failures > 0 && now < it.status.serves_since().after(PROVEN));
     if let Some(new) = restarted.find(|it| !follows_reboot(it, state)) {
         let (failures, plural) = (new.failures, if new.failures == 1 { "" } else { "s" });

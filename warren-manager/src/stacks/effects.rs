@@ -9,6 +9,7 @@ use warren_spec::Stack;
 use crate::{
     admission::{certificates::public_spec, second_writers, secrets::restarted_and_signalled, written_files},
     backups::listing::uncovered_paths,
+    control::autoscaler::unreachable_target,
     messages::convert,
     state::{Desired, Ingress, Mode, Object, Secret, Service, State, TlsCertificate, Volume},
 };
@@ -55,6 +56,7 @@ impl Outcome<'_> {
             let is_declared = |other: &Service| self.declared.contains(&other.spec.name);
             step.warnings.extend(second_writers::warnings(self.before, self.after, service, is_declared));
             step.warnings.extend(written_files::warnings(self.after, service));
+            step.warnings.extend(unreachable_target(self.after, service));
             step.warnings.extend(uncovered_paths(self.after, service).iter().map(|path| {
                 format!("backups do not include host path {path} of {}: to add host paths, run `warren backup enable --host-paths`", service.spec.name)
             }));

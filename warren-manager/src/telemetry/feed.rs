@@ -20,7 +20,7 @@ use crate::{
     ids::{ContainerId, NodeId},
     messages::convert,
     metrics::ManagerMetrics,
-    state::{Container, ContainerChange, ContainerState, Desired, Event, Node, State},
+    state::{Container, ContainerChange, ContainerState, Desired, Event, Node, State, first_to_drop, is_routine},
     store::Store,
 };
 
@@ -288,8 +288,14 @@ fn merge(remembered: &mut VecDeque<Arc<v1::Event>>, mut events: Vec<Arc<v1::Even
         let is_observed = event.actor.is_none() && event.r#type.starts_with("node.");
         (event.revision, time(event).filter(|_| is_observed))
     });
-    let excess = remembered.len().saturating_sub(REMEMBERED);
-    remembered.drain(..excess);
+    trim(remembered);
+}
+
+/// Drops the events beyond [`REMEMBERED`].
+fn trim(events: &mut VecDeque<Arc<v1::Event>>) {
+    while events.len() > REMEMBERED {
+        events.remove(first_to_drop(events.iter().map(|event| is_routine(&event.r#type, event.actor.is_some()))));
+    }
 }
 
 impl Feed {
@@ -342,9 +348,7 @@ impl Feed {
             let FeedState { remembered, unsaved, .. } = &mut *inner;
             for queue in [remembered, unsaved] {
                 queue.push_back(Arc::clone(&event));
-                if queue.len() > REMEMBERED {
-                    queue.pop_front();
-                }
+                trim(queue);
             }
             // This fails if there are no clients.
             let _ = inner.news.send(event);

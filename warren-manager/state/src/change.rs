@@ -399,6 +399,7 @@ impl Change {
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
             Self::Notifier(NotifierChange::Create(new)) if new.selection.omits_log_lines => SCHEMA_20,
+            Self::Scale(step) if step.refusal.is_some() => SCHEMA_20,
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
             | Self::Backup(BackupChange::Mounts(_))
             | Self::Stack(_, StackChange::SetOrigin(_))

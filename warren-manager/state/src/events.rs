@@ -5,7 +5,7 @@ use std::{mem, sync::Arc};
 use serde::{Deserialize, Serialize};
 use warren_spec::Stack;
 
-use super::{EVENTS, Rejection, State};
+use super::{EVENTS, Rejection, SCHEMA_20, State};
 use crate::clock::Timestamp;
 
 /// The caller that made a change. The default stands for the cluster itself.
@@ -87,6 +87,19 @@ impl EventDraft {
     }
 }
 
+/// Whether events of a kind happen all day, and say nothing of who has changed what.
+pub fn is_routine(kind: &str, has_actor: bool) -> bool {
+    kind.starts_with("container.")
+        || (!has_actor && matches!(kind, "service.woke" | "service.slept" | "service.scaled"))
+}
+
+/// Returns the position of the event that a full list drops, given which of them [are routine](is_routine), the oldest
+/// first. It is in the older half, so the newer half stays complete.
+pub fn first_to_drop(routine: impl ExactSizeIterator<Item = bool>) -> usize {
+    let half = routine.len() / 2;
+    routine.take(half).position(|is_routine| is_routine).unwrap_or(0)
+}
+
 impl State {
     /// Returns the most recent events, oldest first.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
@@ -113,11 +126,39 @@ impl State {
         Ok(())
     }
 
-    /// Adds an event, and drops the oldest ones beyond `EVENTS`.
+    /// Adds an event, and drops those beyond `EVENTS`.
     pub fn record(&mut self, event: Event) {
         self.events.push_back(Arc::new(event));
         while self.events.len() > EVENTS {
-            self.events.pop_front();
+            let routine = self.events.iter().map(|it| is_routine(&it.kind, it.origin.actor != Actor::default()));
+            let position = if self.schema() >= SCHEMA_20 { first_to_drop(routine) } else { 0 };
+            self.events.remove(position);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Change, SCHEMA,
+        fixtures::{apply, founded},
+    };
+
+    #[test]
+    fn wake_ups_do_not_push_out_who_changed_what() {
+        let mut state = founded();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
+        let mut record = |kind: &str, actor: &str| {
+            let origin = Origin { actor: Actor { id: actor.to_owned(), ..Actor::default() }, at: Timestamp(1) };
+            state.record(EventDraft::new(kind, "w", "web", "").event(1, origin));
+        };
+        record("service.scaled", "root");
+        for _ in 0..EVENTS {
+            record("service.woke", "");
+            record("service.slept", "");
+        }
+        assert_eq!(state.events().count(), EVENTS);
+        assert!(state.events().any(|event| event.kind == "service.scaled"));
     }
 }

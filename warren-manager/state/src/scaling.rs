@@ -5,14 +5,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::ops::RangeInclusive;
+use std::{fmt, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::ScalingPhase;
 use warren_spec::Stack;
 
 use super::{
-    Availability, Container, Mode, Record as _, Rejection, Service, ServiceSpec, State, events::EventDraft,
+    Availability, Container, Mode, Record as _, Rejection, SCHEMA_20, Service, ServiceSpec, State, events::EventDraft,
     needed_volumes,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
@@ -26,10 +26,22 @@ pub struct Scaling {
     pub phase: ScalingPhase,
     /// The number of slots, at least 1. While the service is asleep, they keep their last containers.
     pub replicas: u32,
-    /// When [`Self::desired`] last changed.
+    /// When [`Self::desired`] last changed, or the service last woke.
     pub changed_at: Timestamp,
     /// How and why it did, for people.
     pub last_change: String,
+    /// Set while clients that find no ready container are refused. Otherwise they wait for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<ClientRefusal>,
+}
+
+/// Why the clients of a service that may sleep would wait in vain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientRefusal {
+    /// No container has become ready in the time that a client waits.
+    NotReady,
+    /// The next container needs the data of one that may take longer than that to stop.
+    Stopping,
 }
 
 /// A change of a [`Scaling`].
@@ -43,6 +55,9 @@ pub struct ScalingStep {
     pub phase: ScalingPhase,
     /// The new number of slots.
     pub replicas: u32,
+    /// The new refusal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<ClientRefusal>,
     /// The reason, for the event.
     pub why: String,
     /// When it was decided.
@@ -61,6 +76,15 @@ impl Scaling {
             ScalingPhase::Asleep | ScalingPhase::Waking => ScalingPhase::Waking,
             _ => ScalingPhase::Awake,
         }
+    }
+}
+
+impl fmt::Display for ClientRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotReady => "no container has become ready in time",
+            Self::Stopping => "a container is still stopping, and the next one needs its volumes or files",
+        })
     }
 }
 
@@ -102,6 +126,15 @@ impl State {
     /// Returns whether a service sleeps. One without `autoscale` is awake.
     pub fn phase_of(&self, service: &ServiceId) -> ScalingPhase {
         self.scaling(service).map_or(ScalingPhase::Awake, |scaling| scaling.phase)
+    }
+
+    /// Whether the clients of a service wait while it has no ready container, and wake it.
+    pub fn holds_clients(&self, service: &Service) -> bool {
+        let Some(scaling) = self.scaling(&service.id).filter(|scaling| scaling.refusal.is_none()) else { return false };
+        // A container can end at any time, and its node sees that before the leader does.
+        let has_begun = || self.containers_of(&service.id).next().is_some();
+        let is_on_call = self.schema() >= SCHEMA_20 && service.spec.may_sleep() && !service.spec.is_idle();
+        scaling.phase != ScalingPhase::Awake || (is_on_call && has_begun())
     }
 
     /// Whether a container is the last one of a service that is asleep.
@@ -173,6 +206,7 @@ impl State {
                 replicas: within_bounds(stated.max(stated_before)),
                 changed_at: self.at,
                 last_change: String::new(),
+                refusal: None,
             };
             self.scalings.insert(service.id.clone(), first);
             return;
@@ -189,7 +223,8 @@ impl State {
         } else {
             scaling.phase
         };
-        self.set_scaling(service, phase, replicas, "its spec has changed");
+        let refusal = scaling.refusal.filter(|_| service.spec.may_sleep() && !service.spec.is_idle());
+        self.set_scaling(service, Scaling { phase, replicas, refusal, ..scaling.clone() }, "its spec has changed");
     }
 
     /// Wakes a service whose new revision must be tried. Returns whether it was not awake.
@@ -197,24 +232,27 @@ impl State {
         let Some(scaling) = self.scaling(&service.id).filter(|scaling| scaling.phase != ScalingPhase::Awake) else {
             return false;
         };
-        self.set_scaling(service, scaling.woken(), scaling.replicas, "it was updated");
+        self.set_scaling(service, Scaling { phase: scaling.woken(), ..scaling.clone() }, "it was updated");
         true
     }
 
     pub(super) fn scale(&mut self, step: &ScalingStep) -> Result<(), Rejection> {
         let service = self.services.find(&step.service)?.clone();
-        if self.scaling(&service.id).is_none_or(|scaling| scaling.version != step.version) {
+        let Some(scaling) = self.scaling(&service.id).filter(|scaling| scaling.version == step.version).cloned() else {
             return Err(Rejection::Conflict(service.label()));
-        }
-        self.at = step.at;
-        self.set_scaling(&service, step.phase, step.replicas, &step.why);
+        };
+        let ScalingStep { phase, replicas, refusal, at, .. } = *step;
+        self.at = at;
+        self.set_scaling(&service, Scaling { phase, replicas, refusal, ..scaling }, &step.why);
         Ok(())
     }
 
-    fn set_scaling(&mut self, service: &Service, phase: ScalingPhase, replicas: u32, why: &str) {
-        let Some(before) = self.scaling(&service.id).cloned() else { return };
-        let mut after = Scaling { version: self.revision, phase, replicas, ..before.clone() };
-        let (from, to) = (before.desired(), after.desired());
+    fn set_scaling(&mut self, service: &Service, mut after: Scaling, why: &str) {
+        let Some(before) = self.scaling(&service.id) else { return };
+        after.version = self.revision;
+        // A service that is awake wakes if all its containers have ended.
+        let has_ended = (before.phase, after.phase) == (ScalingPhase::Awake, ScalingPhase::Waking);
+        let (from, to) = (if has_ended { 0 } else { before.desired() }, after.desired());
         if from != to && !service.spec.is_idle() {
             let (kind, what) = match (from, to) {
                 (0, _) => ("service.woke", "woke".to_owned()),

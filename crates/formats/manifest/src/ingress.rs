@@ -58,6 +58,17 @@ shape! {
         cors: Option<Cors> => cors,
         /// Whether responses with text are compressed.
         compress: Option<bool> => compress,
+        /// Requests of monitors, which neither wake a service nor keep it awake.
+        uptime_checks: Option<UptimeChecks> => uptime_checks,
+    }
+}
+
+shape! {
+    struct UptimeChecks for v1::UptimeChecks {
+        /// Exact paths, like `/healthz`.
+        paths: Option<Vec<String>> => paths,
+        /// Parts of the header `User-Agent`, like `UptimeRobot`.
+        user_agents: Option<Vec<String>> => user_agents,
     }
 }
 

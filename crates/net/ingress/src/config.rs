@@ -31,13 +31,17 @@ use warren_certificate::Bundle;
 use warren_proto::v1;
 use warren_routing::{Match, Rewrite, Router};
 
-pub(crate) use self::{route::{ForwardAuth, Mirror, Redirect, Route}, target::{Affinity, Target}};
 use self::{guards::Guards, reserved::ReservedHosts, route::FixedResponse, target::Split};
+pub(crate) use self::{
+    route::{ForwardAuth, Mirror, Redirect, Route},
+    target::{Affinity, Target},
+};
 use crate::{
     access_log::AccessLog,
     endpoint::Endpoint,
     policy::{self, Policy},
     samples::Samples,
+    uptime::Vigil,
 };
 
 /// The CA certificates for the clients of a host.
@@ -75,6 +79,8 @@ pub(crate) struct Config {
     pub(crate) samples: Samples,
     /// By ingress.
     policies: HashMap<String, Arc<Policy>>,
+    /// By service, for those that may sleep.
+    vigils: HashMap<String, Arc<Vigil>>,
     /// Whether an ingress is paused.
     pub(crate) has_pause: bool,
     /// Responses to ACME challenges: to HTTP-01 by token, to TLS-ALPN-01 by host.
@@ -122,6 +128,10 @@ impl Config {
         config.certificates.reserve(count);
         let (mut problems, mut rules) = (Vec::new(), Vec::with_capacity(count));
         let services: Services<'_> = wire.services.iter().map(|service| (service.name.as_str(), service)).collect();
+        for service in &wire.services {
+            let vigil = Vigil::new(service, before.vigils.get(&service.name).map(Arc::as_ref));
+            config.vigils.extend(vigil.map(|vigil| (service.name.clone(), Arc::new(vigil))));
+        }
         // Before all rules, because an ingress can require client certificates for the host of another one.
         for spec in wire.ingresses.iter().filter_map(|ingress| ingress.spec.as_ref()) {
             problems.extend(config.load_certificate(spec, wire, before));
@@ -288,6 +298,7 @@ impl Config {
             name: format!("{}:{}", backend.service_name, backend.port),
             weight: backend.weight.unwrap_or(1),
             split: Split::new(&endpoints),
+            vigil: self.vigils.get(&backend.service_name).cloned(),
             endpoints: endpoints.into_iter().map(|(_, endpoint)| endpoint).chain(stand_in).collect(),
             // Round robin starts at random: otherwise all nodes would start with the same endpoint after each
             // configuration change.
@@ -355,6 +366,17 @@ impl Config {
         }
         let stand_in = known.cloned().unwrap_or_else(|| Arc::new(Endpoint::asleep(address, service.name.clone())));
         Some(Arc::clone(self.endpoints.entry(address).or_insert(stand_in)))
+    }
+
+    /// Returns any endpoint of a service at this port, except these.
+    pub(crate) fn endpoint_of(&self, service: &str, port: u16, except: &[SocketAddr]) -> Option<&Arc<Endpoint>> {
+        let at_port = self.endpoints.iter().filter(|(address, _)| address.port() == port && !except.contains(address));
+        at_port.map(|(_, endpoint)| endpoint).find(|endpoint| endpoint.service() == service)
+    }
+
+    /// Returns why the clients of a service that may sleep do not wait for it.
+    pub(crate) fn refusal(&self, service: &str) -> Option<&str> {
+        self.vigils.get(service)?.refusal.as_deref()
     }
 
     /// Closes the connections to containers that have been unused for a while.

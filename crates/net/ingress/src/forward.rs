@@ -4,15 +4,15 @@ use std::{
     net::SocketAddr,
     ops::Range,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{
-        ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, IF_NONE_MATCH, LOCATION, ORIGIN, RETRY_AFTER,
-        SET_COOKIE, TRANSFER_ENCODING, UPGRADE,
+        ACCEPT_ENCODING, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, IF_NONE_MATCH, LOCATION,
+        ORIGIN, RETRY_AFTER, SET_COOKIE, TRANSFER_ENCODING, UPGRADE,
     },
 };
 use hyper::{
@@ -44,8 +44,10 @@ use crate::{
 const SWITCH: Duration = Duration::from_secs(10);
 /// Maximum number of containers to which a request is sent, or a connection forwarded.
 pub(crate) const ATTEMPTS: usize = 3;
-/// Range of the random delay between checks for a free endpoint, for a request that was paused, in milliseconds.
+/// Range of the random delay between checks for a free endpoint, for a request that waits, in milliseconds.
 const NEXT_TRY: Range<u64> = 10..100;
+/// Time within which the end of a container is in the configuration of all nodes.
+const END_IS_KNOWN: Duration = Duration::from_secs(2);
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Minimum interval between log messages about containers that do not respond.
 const QUIET: Duration = Duration::from_secs(10);
@@ -134,6 +136,13 @@ fn unavailable(why: &str) -> Refused {
     let mut response = text(StatusCode::SERVICE_UNAVAILABLE, why);
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     Box::new(response)
+}
+
+/// Returns the ingress's own answer to an uptime check. A cache must not give it to a visitor.
+fn idle() -> Response<Body> {
+    let mut response = text(StatusCode::OK, "the service is idle");
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }
 
 impl Proxy {
@@ -351,6 +360,8 @@ impl Proxy {
         if let Some(fixed) = &route.respond {
             return Err(Box::new(fixed.response()));
         }
+        let is_check = route.policy.uptime_checks.as_ref().is_some_and(|checks| checks.include(request, &path));
+        let check = is_check.then(|| format!("{host}{path}"));
         let path = route.rewrite.path(&spelled) + &query;
         if let Some(to) = &route.redirect {
             return redirect(to, client, &authority, &path);
@@ -358,7 +369,7 @@ impl Proxy {
         if request.body().size_hint().lower() > u64::try_from(route.policy.max_body).unwrap_or(u64::MAX) {
             return refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");
         }
-        Ok(Accepted { route, authority, path, client, forwarded_for, identity, is_grpc })
+        Ok(Accepted { route, authority, path, client, forwarded_for, identity, is_grpc, check })
     }
 
     /// Asks the service of `forward_auth` whether a request with these headers may be forwarded. Returns the headers
@@ -397,6 +408,12 @@ impl Proxy {
         let key = route.policy.hash_key.as_ref().map(|key| key.of(request.headers(), client.address(), &accepted.path));
         let affinity = Affinity { cookie: cookie.as_deref(), key: key.unwrap_or_default() };
         let first = route.target(affinity);
+        let vigil = first.and_then(|target| target.vigil.as_deref());
+        match (vigil, &accepted.check) {
+            (Some(vigil), Some(check)) if vigil.answers(check) => return Err(Box::new(idle())),
+            (Some(vigil), None) => vigil.note_use(),
+            _ => {}
+        }
         let mut reserved = None;
         if let Some(end) = exchange.waits_until {
             // Boxed: otherwise it would enlarge the future of every request.
@@ -413,12 +430,22 @@ impl Proxy {
         let mut answered = Vec::<SocketAddr>::new();
         let retry = &route.policy.retry;
         retry.count_request();
+        let successor = OnceLock::new();
         while let Some(request) = outgoing.next.take().filter(|_| tried.len() < ATTEMPTS) {
             // The same container may be tried again: the request must not count twice.
             exchange.load = None;
             // If all have answered, the one that did so first gets the request again.
             let avoiding = |from: usize| route.pick(first, &[&tried[..], &answered[from..]].concat(), affinity);
-            let picked = reserved.take().or_else(|| (0..=answered.len()).find_map(avoiding));
+            let mut picked = reserved.take().or_else(|| (0..=answered.len()).find_map(avoiding));
+            if picked.is_none()
+                && successor.get().is_none()
+                && let Some(target) = first.filter(|_| vigil.is_some())
+                // Boxed: otherwise it would enlarge the future of every request.
+                && let Some(endpoint) = Box::pin(self.successor(&target.service, &tried)).await
+            {
+                let endpoint = successor.get_or_init(|| endpoint);
+                picked = endpoint.begin(route.policy.selection.max_requests).map(|load| (target, endpoint, load));
+            }
             let Some((target, endpoint, load)) = picked else { break };
             exchange.service = (target.service != route.service).then(|| target.service.clone());
             exchange.container = exchange.is_recorded().then(|| Arc::clone(endpoint));
@@ -470,6 +497,10 @@ impl Proxy {
             let failure = match sent {
                 Some(Ok((response, stream, busy))) => {
                     exchange.stream = stream;
+                    let has_passed = response.status() < StatusCode::BAD_REQUEST;
+                    if let Some((vigil, check)) = vigil.zip(accepted.check.as_deref()).filter(|_| has_passed) {
+                        vigil.note_pass(check);
+                    }
                     let mut response =
                         respond(response, busy, outgoing.on_client.take(), &self.connections, connection);
                     if route.rewrites_location {
@@ -525,11 +556,29 @@ impl Proxy {
         if was_reached {
             return refuse(StatusCode::BAD_GATEWAY, "the container closed the connection without a response");
         }
+        // The reason may have arrived while the request waited.
+        if let Some(why) = first.and_then(|target| self.config.get().refusal(&target.service).map(str::to_owned)) {
+            return Err(unavailable(&format!("the service cannot wake now: {why}")));
+        }
         Err(unavailable(if route.is_at_limit() {
             "all containers of the service are busy"
         } else {
             "no container of the service can be reached"
         }))
+    }
+
+    /// Returns where a request goes on after the containers of a service that may sleep have refused it. The last one may
+    /// just have ended: the next configuration then lets requests wait for another.
+    async fn successor(&self, service: &str, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
+        let (port, end) = (tried.first()?.port(), Instant::now() + END_IS_KNOWN);
+        while Instant::now() < end && self.config.get().refusal(service).is_none() {
+            let untried = self.config.get().endpoint_of(service, port, tried).cloned();
+            if untried.is_some() {
+                return untried;
+            }
+            tokio::time::sleep(Duration::from_millis(rand::random_range(NEXT_TRY))).await;
+        }
+        None
     }
 
     /// Logs why a container has not responded, but not for every request.

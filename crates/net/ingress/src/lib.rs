@@ -27,6 +27,7 @@
 //! | `hash` | which requests the same container gets |
 //! | `endpoint`, `early_response` | connections to a container |
 //! | `waking` | requests that wait for a sleeping service |
+//! | `uptime` | checks of monitors, which neither wake a service nor keep it awake |
 //! | `mirror` | copies of requests for another service |
 //! | `error_page` | bodies that users define for error responses |
 //! | `compress` | compression of responses |
@@ -70,6 +71,7 @@ mod samples;
 mod server;
 mod span;
 mod trace;
+mod uptime;
 mod validation;
 mod waking;
 mod workers;

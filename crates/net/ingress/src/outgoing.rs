@@ -47,6 +47,8 @@ pub(crate) struct Accepted<'a> {
     /// Headers from the service of `forward_auth`. `Set-Cookie` is for the client.
     pub(crate) identity: HeaderMap,
     pub(crate) is_grpc: bool,
+    /// Its host and path, if it is an uptime check.
+    pub(crate) check: Option<String>,
 }
 
 /// A request as it is sent to containers.

@@ -27,6 +27,7 @@ use crate::{
     hash::HashKey,
     headers,
     rate_limit::{Limit, Quotas},
+    uptime::UptimeChecks,
 };
 
 /// Timeout for the head of a response, after the last part of the request.
@@ -259,6 +260,7 @@ pub(crate) struct Policy {
     pub(crate) compress: bool,
     /// `None` leaves CORS to the containers.
     pub(crate) cors: Option<Cors>,
+    pub(crate) uptime_checks: Option<UptimeChecks>,
     pub(crate) request_headers: Headers,
     pub(crate) response_headers: Headers,
 }
@@ -307,6 +309,7 @@ impl Policy {
             hash_key: (spec.balancing() == v1::Balancing::Hash).then(|| HashKey::new(&hash_key)),
             compress: spec.compress,
             cors: spec.cors.as_ref().map(Cors::new),
+            uptime_checks: spec.uptime_checks.as_ref().map(UptimeChecks::new),
             request_headers: Headers::new(spec.request_headers.as_ref()),
             response_headers: Headers::new(spec.response_headers.as_ref()),
         }

@@ -9,7 +9,7 @@
 
 use ipnet::IpNet;
 
-use super::{ESTABLISHED, INTERNAL, ISOLATION, SUBNET, virtual_networks};
+use super::{ESTABLISHED, INTERNAL, ISOLATION, SUBNET, holding, virtual_networks};
 use crate::{
     CONTAINER_LINKS, RESOLVER,
     directory::Addressing,
@@ -131,6 +131,8 @@ impl Guards<'_> {
         let mut rules =
             Vec::from_iter(self.own_links().map(|link| format!("{ESTABLISHED} oifname {link} goto {INTERNAL}")));
         rules.extend(self.own_links().map(|link| format!("{INVALID} iifname {link} drop")));
+        let rooms = holding::room_addresses(self.addressing);
+        rules.extend(rooms.map(|(ip, room)| format!("{ip} daddr {room} ct status dnat accept")));
         rules.extend(self.refusals());
         for (ip, set) in [("ip", "closed4"), ("ip6", "closed6")] {
             rules.push(format!("ct direction original {ip} daddr . tcp dport @{set} iifname {containers} goto refuse"));

@@ -1,7 +1,7 @@
 //! Removes pulled images that no container uses: after a while, or as soon as their disk space is needed.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -24,6 +24,16 @@ impl Images {
     #[must_use]
     pub fn with_eviction(self, evicts: bool) -> Self {
         Self { evicts, ..self }
+    }
+
+    /// Sets the images that count as used although they have no container, like those of sleeping services.
+    pub fn keep(&self, names: Vec<String>) {
+        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(names.into_iter().collect());
+    }
+
+    /// Whether an image counts as used; `None` until that is known.
+    fn is_kept(&self, name: &str) -> Option<bool> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|kept| kept.contains(name))
     }
 
     /// Removes pulled images that no container has used for `unused`, or whose space is needed, until `shutdown`. Zero
@@ -83,7 +93,8 @@ impl Images {
             let used = self.containerd.images_in_use().await?;
             let is_urgent = bytes > 0 || room.check().await.is_err();
             for (last, name) in self.pulled().await? {
-                let may_go = is_urgent || now().saturating_sub(last) >= RECENT.as_secs();
+                let is_old = now().saturating_sub(last) >= RECENT.as_secs();
+                let may_go = self.is_kept(&name).map_or(is_urgent, |is_kept| !is_kept && (is_urgent || is_old));
                 if may_go && !used.contains(&name) && room.is_tight(bytes).await {
                     self.remove_unless_used(&name, "disk space is short").await?;
                 }
@@ -98,9 +109,10 @@ impl Images {
     async fn remove_expired(&self, unused: Duration) -> Result<(), Error> {
         let used = self.containerd.images_in_use().await?;
         for (last, name) in self.pulled().await? {
-            if used.contains(&name) {
+            let is_kept = self.is_kept(&name);
+            if used.contains(&name) || is_kept == Some(true) {
                 self.note_use(&name).await?;
-            } else if Duration::from_secs(now().saturating_sub(last)) >= unused {
+            } else if is_kept.is_some() && Duration::from_secs(now().saturating_sub(last)) >= unused {
                 self.remove_unless_used(&name, "expired").await?;
             }
         }

@@ -61,6 +61,10 @@ pub(super) fn describe(spec: &v1::IngressSpec) -> Vec<(&'static str, String)> {
     if spec.backend_protocol() == v1::BackendProtocol::H2c {
         lines.push(("backend protocol", "h2c".to_owned()));
     }
+    if let Some(checks) = &spec.uptime_checks {
+        let user_agents = checks.user_agents.iter().map(|part| format!("user agent {part}"));
+        lines.push(("uptime checks", Vec::from_iter(checks.paths.iter().cloned().chain(user_agents)).join(", ")));
+    }
     lines
 }
 

@@ -3,6 +3,7 @@
 
 use std::{collections::VecDeque, fmt, ops::RangeInclusive, time::Duration};
 
+use warren_manager_state::{Service, State};
 use warren_proto::v1;
 use warren_spec::coarse;
 
@@ -19,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(4500);
 /// A service is scaled down to what the highest load of this time needed.
 const FALL_WINDOW: Duration = Duration::from_secs(300);
 
-/// The load of a service's ready containers at one moment.
+/// The load of a service's containers at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     pub(super) cpu_millis: Total,
@@ -56,6 +57,24 @@ pub(super) struct Demands {
 enum Demand {
     Cpu { millis: f64, target: f64 },
     Requests { rate: f64, target: f64 },
+}
+
+/// Returns a warning if no replica can use enough CPU for another one to be added.
+pub fn unreachable_target(state: &State, service: &Service) -> Option<String> {
+    let target = service.spec.autoscale?.cpu_millis? as f64;
+    let limit = (service.spec.resources.limits.cpu_millis, "its limit is");
+    let largest = state.nodes().map(|node| node.description.resources.cpu_millis).max();
+    let ceilings = [limit, (largest.unwrap_or(0), "the largest node has")];
+    let (ceiling, which) = ceilings.into_iter().filter(|(millis, _)| *millis > 0).min()?;
+    let needed = target * (1.0 + TOLERANCE);
+    (ceiling as f64 <= needed).then(|| {
+        let [target, needed, ceiling] = [target, needed.round(), ceiling as f64].map(|millis| millis / 1e3);
+        format!(
+            "{} never scales up by CPU: the target of {target} cores needs a load above {needed} for each replica, and \
+             {which} {ceiling}; lower the target",
+            service.spec.name
+        )
+    })
 }
 
 // === impl Total ===

@@ -1,3 +1,5 @@
+mod waking;
+
 use std::sync::Arc;
 
 use warren_manager_state::{
@@ -6,7 +8,9 @@ use warren_manager_state::{
 };
 use warren_proto::v1::ScalingPhase::*;
 
-use super::*;
+use warren_spec::WAKE_TIMEOUT;
+
+use super::{usage::WARM_UP, *};
 use crate::{Health, dependencies::holding_up, reconciler};
 
 /// A leader with one node, on which containers are ready as soon as they are wanted.
@@ -19,6 +23,8 @@ struct Leader {
     obstacle: Option<&'static str>,
     is_confirming: bool,
     is_starting: bool,
+    /// Without it, the test creates and ends the containers.
+    has_own_node: bool,
     /// The second of the last request.
     used_at: u64,
     /// The times and numbers of the changes of `web`.
@@ -64,6 +70,7 @@ impl Leader {
             obstacle: None,
             is_confirming: true,
             is_starting: true,
+            has_own_node: true,
             used_at: 0,
             changes: Vec::new(),
         }
@@ -77,7 +84,9 @@ impl Leader {
     fn run(&mut self, seconds: u64, rate: impl Fn(u64) -> Option<f64>) {
         for _ in 0..seconds {
             self.seconds += 1;
-            self.reconcile();
+            if self.has_own_node {
+                self.reconcile();
+            }
             if let Some(rate) = rate(self.seconds) {
                 self.report(rate);
             }
@@ -316,4 +325,38 @@ fn a_service_that_cannot_wake_stops_holding_clients_and_does_not_sleep() {
     leader.obstacle = None;
     leader.idle(500);
     assert_eq!(leader.phase("web"), Awake);
+}
+
+#[test]
+fn a_replica_that_is_too_busy_for_its_health_check_is_load() {
+    for (has_been_ready, expected) in [(true, 4), (false, 1)] {
+        let mut leader = Leader::of(v1::Autoscale { cpu_millis: Some(200), requests_per_second: None, ..following(4) });
+        leader.reconcile();
+        leader.idle(has_been_ready.into());
+        let mut status = Box::new(Status::new(ContainerState::Running, "", Timestamp(1000)));
+        status.health = v1::Health::Unhealthy;
+        apply(&mut leader.state, [Change::Observe { id: "web-1".into(), node: "n".into(), status }]);
+        leader.is_starting = false;
+        leader.run(20, |_| Some(100.0));
+        assert_eq!(leader.desired(), expected);
+    }
+}
+
+#[test]
+fn a_cpu_target_that_no_replica_can_exceed_is_warned_of() {
+    let mut state = founded();
+    apply(&mut state, [Change::PutNode(Box::new(node("n", 2000, 1)))]);
+    for (target, limit, expected) in [
+        (950, 1000, Some("its limit is 1;")),
+        (900, 1000, None),
+        (2000, 0, Some("the largest node has 2;")),
+        (1900, 8000, Some("the largest node has 2;")),
+        (500, 0, None),
+    ] {
+        let mut web = named("web", v1::Autoscale { cpu_millis: Some(target), ..following(4) });
+        web.spec.resources.limits.cpu_millis = limit;
+        let warning = unreachable_target(&state, &web);
+        assert_eq!(warning.is_some(), expected.is_some(), "{target} {limit}");
+        assert!(warning.zip(expected).is_none_or(|(warning, part)| warning.contains(part)));
+    }
 }

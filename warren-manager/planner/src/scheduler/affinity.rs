@@ -7,6 +7,7 @@ mod tests;
 use std::sync::Arc;
 
 use warren_manager_state::{Container, MountRestore, State, WrittenCopy, ids::NodeId, writable_copies};
+use warren_proto::v1::ScalingPhase;
 
 use super::{Refusal, Round, Wanted, by_slot, host_ports};
 
@@ -35,7 +36,8 @@ impl Round {
         if copies.is_empty() {
             let home = has_root(state, container)
                 .or_else(|| has_saved_path(state, container))
-                .or_else(|| may_have_files(state, container));
+                .or_else(|| may_have_files(state, container))
+                .or_else(|| has_slept_on(state, container));
             return home.is_some_and(|node| self.try_node(container, wanted, node));
         }
         // After a failover, both nodes have a copy. The slot stays with the one that it has now.
@@ -192,6 +194,13 @@ fn may_have_files<'a>(state: &'a State, container: &'a Container) -> Option<&'a 
         return None;
     }
     predecessor(state, container).filter(|last| last.holds_resources())?.node.as_ref()
+}
+
+/// Returns the node of a waking container's predecessor. It has kept the image, so the wake-up needs no registry.
+fn has_slept_on<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
+    let is_waking = state.phase_of(&container.service) == ScalingPhase::Waking;
+    let node = predecessor(state, container).filter(|_| is_waking)?.node.as_ref()?;
+    (!cannot_start_on(state, container, node)).then_some(node)
 }
 
 /// Returns the latest container of a slot that has started.

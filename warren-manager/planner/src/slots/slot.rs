@@ -1,9 +1,10 @@
 //! One slot: keeps a container of the target revision running in it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use warren_manager_state::{Change, Container, ContainerState, Desired, Service, clock::Timestamp, ids::NodeId};
-use warren_proto::v1::RestartCondition;
+use warren_proto::v1::{RestartCondition, ScalingPhase};
+use warren_rollout::restart::backoff;
 
 use crate::{
     plan::{Creation, Moment, ReconcilePlan},
@@ -18,6 +19,8 @@ const MONITOR_FACTOR_AFTER_FAILURE: u32 = 6;
 const OTHER_NODES: u32 = 2;
 /// Maximum number of nodes per slot that are remembered because a container could not start there.
 const FAILED_KEPT: usize = 16;
+/// Range of the delay between the starts of a service that clients wait for. It doubles with each failure.
+const WAKE_RETRY: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(16);
 /// Number of ended containers that are kept per slot, for troubleshooting.
 pub(crate) const KEPT_PER_SLOT: usize = 2;
 
@@ -193,6 +196,7 @@ impl<'a> Slot<'a> {
             !container.status.state.is_terminal()
                 && container.node.is_some()
                 && (!view.is_lost(container) || container.desired == Desired::Running)
+                && !view.may_wake_beside(container)
         };
         if self.containers.iter().any(stays) {
             return SlotProgress::Changing;
@@ -217,7 +221,8 @@ impl<'a> Slot<'a> {
     /// Returns when a container that ended by itself is replaced; `None` for never.
     fn replaced_at(&self, view: &ServiceView<'_>, ended: &Container) -> Option<Timestamp> {
         let by_policy = restarted_at(view.service, ended, view.moment);
-        by_policy.or_else(|| self.may_start_elsewhere(view, ended).then_some(view.moment.now))
+        let earliest = by_policy.into_iter().chain(woken_at(view, ended)).min();
+        earliest.or_else(|| self.may_start_elsewhere(view, ended).then_some(view.moment.now))
     }
 
     /// Whether a container could not be started, and there is still a node to try on which it has not failed. Its
@@ -311,6 +316,16 @@ fn hand_over<'a>(
         }
         _ => SlotProgress::Changing,
     }
+}
+
+/// Returns when a container that ended by itself is replaced because its service is waking, whatever the restart policy.
+fn woken_at(view: &ServiceView<'_>, ended: &Container) -> Option<Timestamp> {
+    let scaling = view.state.scaling(&view.service.id).filter(|scaling| scaling.phase == ScalingPhase::Waking)?;
+    // A deployment must see the failures of the containers that it starts.
+    let is_tried =
+        ended.status.changed_at > scaling.changed_at && view.state.active_deployment(&view.service.id).is_some();
+    let delay = backoff(*WAKE_RETRY.start(), ended.exit().failures()).min(*WAKE_RETRY.end());
+    (!is_tried).then(|| view.moment.past(ended.status.changed_at).after(delay))
 }
 
 /// Returns when a container that ended by itself is replaced according to the restart policy; `None` for never.

@@ -50,6 +50,7 @@ fn scaling_step(state: &State, known: &Service, replicas: u32, at: Timestamp) ->
         version: scaling.version,
         phase: scaling.woken(),
         replicas,
+        refusal: scaling.refusal,
         why: "on request".to_owned(),
         at,
     }))

@@ -369,6 +369,7 @@ fn only_connections(spec: &v1::IngressSpec, why: &str, faults: &mut Faults) {
         prefer_same_node: _,
         backend_protocol,
         tcp: _,
+        uptime_checks,
     } = spec;
     let settings = [
         ("request_headers", request_headers.is_some()),
@@ -388,6 +389,7 @@ fn only_connections(spec: &v1::IngressSpec, why: &str, faults: &mut Faults) {
         ("error_pages", !error_pages.is_empty()),
         ("pause", pause.is_some()),
         ("backend_protocol", *backend_protocol != 0),
+        ("uptime_checks", uptime_checks.is_some()),
     ];
     for (name, _) in settings.into_iter().filter(|(_, is_set)| *is_set) {
         faults.take(invalid(format!("spec.{name}"), why))
@@ -641,6 +643,29 @@ fn rate_limit(rate: &v1::RateLimit) -> Result<(), Invalid> {
     rate.key.as_ref().map_or(Ok(()), |key| hash_key("spec.rate_limit.key", key))
 }
 
+fn uptime_checks(checks: &v1::UptimeChecks) -> Result<(), Invalid> {
+    if !(1..=MAX_ENTRIES).contains(&(checks.paths.len() + checks.user_agents.len())) {
+        return invalid("spec.uptime_checks", format!("must have 1 to {MAX_ENTRIES} paths and user agents"));
+    }
+    for (i, stated) in checks.paths.iter().enumerate() {
+        let field = format!("spec.uptime_checks.paths[{i}]");
+        if stated.contains('*') {
+            return invalid(field, format!("{stated:?} is a pattern, but paths are compared as a whole"));
+        }
+        let normal = path(field.clone(), stated)?;
+        if normal != *stated {
+            return invalid(field, format!("{stated:?} would never match: write {normal:?}"));
+        }
+    }
+    for (i, part) in checks.user_agents.iter().enumerate() {
+        if part.trim().is_empty() || part.len() > MAX_PATH {
+            let why = format!("must be a part of the header User-Agent, like UptimeRobot, of at most {MAX_PATH} bytes");
+            return invalid(format!("spec.uptime_checks.user_agents[{i}]"), why);
+        }
+    }
+    Ok(())
+}
+
 fn policy(spec: &v1::IngressSpec, faults: &mut Faults) {
     faults.take(headers("spec.request_headers", spec.request_headers.as_ref()));
     faults.take(headers("spec.response_headers", spec.response_headers.as_ref()));
@@ -663,6 +688,7 @@ fn policy(spec: &v1::IngressSpec, faults: &mut Faults) {
         faults.take(secret.map_err(|it| Invalid::new("spec.basic_auth_secret", it.why)));
     }
     faults.take(balancing(spec));
+    faults.take(spec.uptime_checks.as_ref().map_or(Ok(()), uptime_checks));
     if v1::BackendProtocol::try_from(spec.backend_protocol).is_err() {
         faults.take(invalid("spec.backend_protocol", format!("{} is not known", spec.backend_protocol)))
     }

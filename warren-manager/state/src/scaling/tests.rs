@@ -22,7 +22,15 @@ fn cluster_with(web: &Service) -> State {
 
 fn step(state: &State, phase: ScalingPhase, replicas: u32) -> Change {
     let version = state.scaling(&"w".into()).unwrap().version;
-    Change::Scale(ScalingStep { service: "w".into(), version, phase, replicas, why: "load".into(), at: Timestamp(9) })
+    Change::Scale(ScalingStep {
+        service: "w".into(),
+        version,
+        phase,
+        replicas,
+        refusal: None,
+        why: "load".into(),
+        at: Timestamp(9),
+    })
 }
 
 fn take_step(state: &mut State, phase: ScalingPhase, replicas: u32) {

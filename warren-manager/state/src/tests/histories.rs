@@ -123,7 +123,11 @@ fn notifier_change() -> impl Strategy<Value = NotifierChange> {
         url: Sealed { key: String::new(), value: String::new() },
         host: "chat.example".to_owned(),
         ca_certificates: String::new(),
-        selection: Selection { stacks: [stack_of(&id)].into(), severity: v1::Severity::Warning, omits_log_lines: false },
+        selection: Selection {
+            stacks: [stack_of(&id)].into(),
+            severity: v1::Severity::Warning,
+            omits_log_lines: false,
+        },
         interval: None,
         ledger: Ledger::default(),
     });
@@ -325,7 +329,15 @@ fn follow_ups(state: &State) -> Vec<Change> {
             changes.extend(steps.map(|step| Change::Job(id.clone(), step)));
         }
         if let Some(Scaling { version, .. }) = state.scaling(id).cloned() {
-            let step = |phase| ScalingStep { service: id.clone(), version, phase, replicas: 2, why: String::new(), at };
+            let step = |phase| ScalingStep {
+                service: id.clone(),
+                version,
+                phase,
+                replicas: 2,
+                refusal: None,
+                why: String::new(),
+                at,
+            };
             changes.extend([v1::ScalingPhase::Asleep, v1::ScalingPhase::Awake].map(step).map(Change::Scale));
         }
         for to in 1..generation {

@@ -13,7 +13,7 @@ use either::Either;
 use rand::seq::IteratorRandom as _;
 use warren_proto::v1;
 
-use crate::{endpoint::Endpoint, hash::Key, policy::Selection};
+use crate::{endpoint::Endpoint, hash::Key, policy::Selection, uptime::Vigil};
 
 /// Session affinity: the values by which related requests are sent to the same endpoint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +36,8 @@ pub(crate) struct Target {
     pub(super) next: AtomicUsize,
     /// `None` if all endpoints get equal shares.
     pub(super) split: Option<Box<Split>>,
+    /// Set if the service may sleep.
+    pub(crate) vigil: Option<Arc<Vigil>>,
 }
 
 /// The endpoints of a target, divided into the two sides of a deployment.

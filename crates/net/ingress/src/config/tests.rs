@@ -18,6 +18,7 @@ fn target(count: u8) -> Target {
         endpoints: (1..=count).map(endpoint).collect(),
         next: AtomicUsize::default(),
         split: None,
+        vigil: None,
     }
 }
 

@@ -44,3 +44,39 @@ async fn a_bounded_number_wait_and_are_answered_by_the_first_container() {
     let answers = requests.join_all().await;
     assert_eq!(answers.iter().filter(|answer| answer.starts_with("HTTP/1.1 200")).count(), 1024);
 }
+
+#[tokio::test]
+async fn an_uptime_check_is_forwarded_only_if_there_is_something_to_learn() {
+    let (world, (server, _)) = (start().await, echo("127.0.0.1:0", 1).await);
+    let backend = v1::IngressBackend { service_name: "web".to_owned(), port: server.port().into(), weight: None };
+    let path = v1::IngressPath { path: "/".to_owned(), backend: Some(backend), ..Default::default() };
+    let spec = v1::IngressSpec {
+        name: "all".to_owned(),
+        rules: vec![v1::IngressRule { host: String::new(), paths: vec![path] }],
+        uptime_checks: Some(v1::UptimeChecks { paths: vec!["/up".to_owned()], user_agents: vec!["Kuma".to_owned()] }),
+        ..Default::default()
+    };
+    let apply = async |endpoints: &[_], sleeps_well, refusal: &str| {
+        let idle_after = Some(std::time::Duration::from_secs(86_400).into());
+        let sleep = Some(v1::SleepStatus { sleeps_well, refusal: refusal.to_owned(), idle_after });
+        world.apply(vec![spec.clone()], vec![v1::ServiceEntry { sleep, ..service("web", endpoints) }]).await;
+    };
+    let send = async |line: &str, agent: &str| {
+        world.send(&format!("{line} HTTP/1.1\r\nHost: a\r\nUser-Agent: {agent}\r\nConnection: close\r\n\r\n")).await
+    };
+    let is_answered = async |line, agent| send(line, agent).await.contains("the service is idle");
+
+    apply(&[], true, "").await;
+    assert!(is_answered("GET /up?t=1", "curl").await && is_answered("GET /", "Uptime-kuma/1.23").await);
+    assert!(!is_answered("GET /upload", "curl").await && !is_answered("POST /up", "Kuma").await);
+
+    apply(&[server], false, "").await;
+    for (line, expected) in [("GET /up", false), ("GET /up", true), ("GET /", false), ("GET /up", false)] {
+        assert_eq!(is_answered(line, "curl").await, expected, "{line}");
+    }
+    assert!(!is_answered("GET /other", "Kuma").await, "each check has its own result");
+
+    apply(&[], false, "it is broken").await;
+    let answer = send("GET /up", "curl").await;
+    assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("cannot wake now: it is broken"), "{answer}");
+}

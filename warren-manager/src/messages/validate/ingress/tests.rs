@@ -285,6 +285,15 @@ fn every_invalid_field_is_rejected_and_named() {
         (hashing(|key| key.cookie = "a=b".to_owned()), "spec.hash_key.cookie"),
         (v1::IngressSpec { prefer_same_node: true, ..hashing(|_| {}) }, "spec.prefer_same_node"),
         (with(|spec| spec.backend_protocol = 9), "spec.backend_protocol"),
+        (with(|spec| spec.uptime_checks = Some(Default::default())), "spec.uptime_checks"),
+        (
+            with(|spec| spec.uptime_checks.get_or_insert_default().paths.push("up".into())),
+            "spec.uptime_checks.paths[0]",
+        ),
+        (
+            with(|spec| spec.uptime_checks.get_or_insert_default().user_agents.push(" ".into())),
+            "spec.uptime_checks.user_agents[0]",
+        ),
         (passed(|spec| spec.set_backend_protocol(v1::BackendProtocol::H2c)), "spec.backend_protocol"),
         (
             with(|spec| {
