@@ -165,7 +165,37 @@ impl Waiter<'_> {
                 _ if self.is_retried_too_late(&rollout) => Some("the next attempt comes after the timeout"),
                 _ => continue,
             };
-            return Err(self.not_ready(spec, &rollout, more).await);
+            let name = spec.name.clone();
+            let mut error = self.not_ready(spec, &rollout, more).await;
+            if let Error::ServiceFailed { why, .. } = &mut error
+                && let Some(unready) = self.until_restored(asked, &name, rollout).await
+            {
+                why.push_str(&format!("; the earlier revision is not back yet: {}", counts(&unready)));
+            }
+            return Err(error);
+        }
+    }
+
+    /// Waits until a service that is being rolled back serves again, so that "rolled back" is true when it is printed.
+    /// Returns the last report if it gives up.
+    async fn until_restored(&self, asked: &v1::Service, name: &str, mut rollout: v1::Rollout) -> Option<v1::Rollout> {
+        // The first report is that of the revision which has failed.
+        let mut has_failed = false;
+        loop {
+            let service = rollout.service.as_ref()?;
+            let rollback =
+                service.deployment.as_ref().filter(|it| it.restores_revision != 0 && it.ended_at.is_none())?;
+            if rollout.ready >= rollout.desired {
+                return None;
+            }
+            if has_failed || is_over(self.deadline()) {
+                return Some(rollout);
+            }
+            self.display.show(name, format!("{}/{} (rolling back)", rollout.ready, rollout.desired));
+            let Ok(next) = self.rollout(asked, rollback.to_revision, &mut None).await else { return Some(rollout) };
+            let is_overdue = rollback.verdict.as_ref().is_some_and(|it| it.outcome() == v1::VerdictOutcome::Worse);
+            has_failed = is_overdue || next.failed.is_some() || next.state() != RolloutState::Progressing;
+            rollout = next;
         }
     }
 
