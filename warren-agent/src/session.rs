@@ -93,6 +93,8 @@ pub struct Options {
     pub(crate) volumes: Volumes,
     /// Backs them up.
     pub(crate) backups: Backups,
+    /// The node's images.
+    pub(crate) images: runtime::Images,
     /// The node's writable copies of project files.
     pub(crate) copies: KeptCopies,
     /// Leases of services and exclusive volumes.

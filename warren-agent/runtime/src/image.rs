@@ -65,7 +65,7 @@ pub struct LocalImage {
     pub health_check: v1::HealthCheck,
     target_digest: String,
     manifest_digest: String,
-    config_digest: String,
+    pub(super) config_digest: String,
     layers: Vec<Descriptor>,
     diff_ids: Vec<String>,
     /// Labels of its name in containerd.

@@ -12,6 +12,7 @@ use std::{
 use containerd_client::{services::v1 as api, tonic::Code};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use warren_image::Declarations;
 use warren_proto::v1::PullPolicy;
 use warren_registry::{Credentials, Registries};
 use warren_spec::{ImageName, Reference};
@@ -171,6 +172,12 @@ impl Images {
                 };
             }
         }
+    }
+
+    /// Returns what an imported image declares; `None` if this node has no such image, or has pulled it.
+    pub async fn imported(&self, name: &ImageName) -> Option<Declarations> {
+        let image = self.containerd.image(name).await.ok().filter(|image| !image.labels.contains_key(LAST_USED))?;
+        Declarations::parse(&self.containerd.read_blob(&image.config_digest).await.ok()??).ok()
     }
 
     /// Unpacks the layers of an image as snapshots, each once for all containers that wait for it. Dropping the future

@@ -25,6 +25,7 @@ use crate::{
     findings::Recorder,
     logs::{self, Logs},
     masks::Masks,
+    runtime::Images,
     stats,
     tasks::Board,
     volumes::{self, Volumes},
@@ -43,6 +44,7 @@ pub(super) struct Requests {
     data_dir: PathBuf,
     volumes: Volumes,
     backups: Backups,
+    images: Images,
 }
 
 impl Requests {
@@ -61,6 +63,7 @@ impl Requests {
             data_dir: options.data_dir.clone(),
             volumes,
             backups: options.backups.clone(),
+            images: options.images.clone(),
         }
     }
 
@@ -86,6 +89,10 @@ impl Requests {
         if !agent_request.sample_services.is_empty() {
             let (sampler, interval) = (self.sampler.clone(), positive(agent_request.interval, Duration::from_secs(1)));
             return self.call(move |dispatcher| sampler.upload(dispatcher, agent_request, interval));
+        }
+        if !agent_request.imported_image.is_empty() {
+            let images = self.images.clone();
+            return self.call(move |dispatcher| upload_imported(dispatcher, images, agent_request));
         }
         if let Some(query) = agent_request.activity {
             let recorder = Arc::clone(&self.recorder);
@@ -116,7 +123,13 @@ impl Requests {
 }
 
 /// Sends a manager the log of a container, or those of a service's containers, until the manager ends the call.
-async fn upload_logs(mut dispatcher: DispatcherClient<Channel>, logs: Logs, masks: Option<Masks>, board: Board, request: v1::LogRequest) {
+async fn upload_logs(
+    mut dispatcher: DispatcherClient<Channel>,
+    logs: Logs,
+    masks: Option<Masks>,
+    board: Board,
+    request: v1::LogRequest,
+) {
     let (sender, receiver) = mpsc::channel(16);
     let query = logs::Query {
         follow: request.follow,
@@ -203,6 +216,23 @@ async fn upload_activity(
     }
     messages.push(message(activity));
     // After a failure, the manager tells its client that this node is missing.
+    let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
+}
+
+/// Tells a manager what an imported image declares.
+async fn upload_imported(mut dispatcher: DispatcherClient<Channel>, images: Images, request: v1::AgentStatsRequest) {
+    let Ok(name) = request.imported_image.parse() else { return };
+    let imported_image = images.imported(&name).await.map(|declared| v1::InspectImageResponse {
+        imported: true,
+        volumes: declared.volumes,
+        tcp_ports: declared.tcp_ports.into_iter().map(u32::from).collect(),
+        ..Default::default()
+    });
+    let messages = [
+        v1::UploadStatsRequest { id: request.id, ..Default::default() },
+        v1::UploadStatsRequest { imported_image, ..Default::default() },
+    ];
+    // After a failure, the manager goes on without this node.
     let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
 }
 

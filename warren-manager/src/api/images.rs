@@ -1,5 +1,7 @@
 //! gRPC service `Images`: names, lists and deletes pushed images, and inspects any image.
 
+mod imported;
+
 use std::collections::BTreeSet;
 
 use tonic::{Request, Response, Status};
@@ -133,7 +135,13 @@ impl images_server::Images for Images {
             declared.map(|declared| (digest.to_string(), declared)).map_err(|error| error.to_string())
         } else {
             let credentials = self.credentials(&state, &image, &request)?;
-            match self.0.registries.inspect(&image, &credentials, architecture).await {
+            let inspected = self.0.registries.inspect(&image, &credentials, architecture).await;
+            if inspected.is_err()
+                && let Some(imported) = imported::inspect(&self.0, &state, &image).await
+            {
+                return Ok(Response::new(imported));
+            }
+            match inspected {
                 // Imported images have `localhost` as their registry.
                 Err(error @ (RegistryError::NotFound { .. } | RegistryError::Unauthorized { .. }))
                     if image.registry() != "localhost" =>
@@ -148,6 +156,7 @@ impl images_server::Images for Images {
                 unavailable: String::new(),
                 digest,
                 pushed: pushed.is_some(),
+                imported: false,
                 volumes: declared.volumes,
                 tcp_ports: declared.tcp_ports.into_iter().map(u32::from).collect(),
             },

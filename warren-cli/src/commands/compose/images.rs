@@ -120,6 +120,9 @@ async fn look_up(
     deployed: Option<&str>,
 ) -> Result<&'static str, Error> {
     let (_, found) = facts::inspect(client, [(image.to_owned(), secret.to_owned())]).await?.remove(0);
+    if found.imported {
+        return Err(Error::Builder(format!("cannot pull {image}: it was imported, and no registry has it")));
+    }
     if !found.unavailable.is_empty() {
         return Err(Error::Builder(format!("cannot pull {image}: {}", found.unavailable)));
     }

@@ -97,7 +97,11 @@ const SERVICE: &[Row] = &[
     ),
     ("healthcheck.start_interval", Warned, "Warren chooses how often a starting container is checked"),
     ("hostname", Translated, "also a name of the service in DNS"),
-    ("image", Translated, "from a registry, pushed, or built by another service. Its VOLUMEs are anonymous volumes"),
+    (
+        "image",
+        Translated,
+        "from a registry, pushed, imported, or built by another service. Its VOLUMEs are anonymous volumes",
+    ),
     ("ipc pid uts", Warned, "each container has its own namespace"),
     ("labels", Translated, "labels of the containers; see also [Traefik](#labels-for-traefik)"),
     ("links", Translated, "a dependency; its alias is a name in the whole stack"),
