@@ -1,5 +1,6 @@
 //! Deployments compare their new containers with the old ones, by the counts of the ingress and the kernel.
 
+mod probation;
 mod releases;
 
 use std::{net::SocketAddr, thread, time::Duration};

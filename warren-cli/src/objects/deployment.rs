@@ -1,8 +1,9 @@
 //! Deployments, in words.
 
 use warren_proto::v1::{self, DeploymentPhase, VerdictOutcome};
+use warren_spec::coarse;
 
-use crate::client::qualified;
+use crate::{client::qualified, output};
 
 /// Says how the new containers compare with the old ones, like `worse: 41 % of 212 requests failed, before 0 %`.
 pub(crate) fn verdict(deployment: &v1::Deployment) -> Option<String> {
@@ -20,7 +21,14 @@ pub(crate) fn verdict(deployment: &v1::Deployment) -> Option<String> {
 pub(crate) fn summary(deployment: &v1::Deployment) -> String {
     let message = &deployment.message;
     let is_said = deployment.verdict.as_ref().is_some_and(|verdict| message.contains(&verdict.message));
-    verdict(deployment).filter(|_| !is_said).map_or_else(|| message.clone(), |verdict| format!("{message}; {verdict}"))
+    let probation = output::left(deployment.probation_until.as_ref()).map(|left| {
+        format!(
+            "it is watched until it has had enough requests, for at most {}, and rolled back if it is worse",
+            coarse(left)
+        )
+    });
+    let parts = [Some(message.clone()), verdict(deployment).filter(|_| !is_said), probation];
+    Vec::from_iter(parts.into_iter().flatten()).join("; ")
 }
 
 /// Returns whether the revision to which a deployment leads is worse than the one before.

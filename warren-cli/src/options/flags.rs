@@ -35,6 +35,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("spec.update_config.canary_steps", "--canary-steps"),
     ("spec.update_config.canary_stability_window", "--canary-window"),
     ("spec.update_config.blue_green_grace_period", "--blue-green-grace"),
+    ("spec.update_config.probation", "--probation"),
     ("spec.update_config.promotion", "--promotion"),
     ("spec.depends_on", "--depends-on"),
     ("spec.placement.spread", "--spread"),

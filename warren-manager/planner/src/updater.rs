@@ -9,6 +9,7 @@
 
 mod failure;
 mod phases;
+mod probation;
 mod survey;
 mod targets;
 
@@ -43,10 +44,18 @@ pub(super) fn plan<'a>(
     plan: &mut ReconcilePlan,
     view: &ServiceView<'_>,
     slots: Vec<Slot<'a>>,
-    Insight { judge, doubts, baseline, lost_blobs }: Insight<'_>,
+    insight: Insight<'_>,
 ) -> Vec<SlotGroup<'a>> {
+    let Insight { judge, doubts, baseline, lost_blobs } = insight;
     let (policy, now) = (view.service.spec.update_policy(), view.moment.now);
     let Some(stored) = view.state.active_deployment(&view.service.id) else {
+        match probation::review(view, &policy, insight) {
+            Some(rollback @ Change::RollBack(_)) => {
+                plan.deployments.push(rollback);
+                return Vec::new();
+            }
+            end => plan.deployments.extend(end),
+        }
         return vec![SlotGroup { pace: targets::default_pace(view, &policy, &slots), slots }];
     };
     let mut survey = Survey::new(view, &policy, &slots, stored);
@@ -78,6 +87,9 @@ pub(super) fn plan<'a>(
             plan.wake(&view.service.id, at);
         }
         failure::count_time(&mut next, &survey, awaited == phases::Awaited::Progress);
+    }
+    if !next.is_active() {
+        probation::begin(&mut next, stored, view, &policy, insight);
     }
     // The figures of a verdict change with every request, which is no reason to write.
     let gist = |it: &Deployment| it.verdict.as_ref().map(|verdict| (verdict.outcome, verdict.reason));

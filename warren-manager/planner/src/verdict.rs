@@ -5,12 +5,14 @@
 
 mod callers;
 mod comparison;
+mod confirmation;
 mod crashes;
 mod evidence;
 mod figures;
 mod growth;
 mod handover;
 mod judge;
+mod probation;
 mod rejections;
 mod silence;
 #[cfg(test)]
@@ -54,6 +56,8 @@ pub struct Doubts {
     pub(super) is_handover_complete: bool,
     /// This leader knows nothing about the new containers before this time.
     pub(super) first_sample_at: Option<Timestamp>,
+    /// On probation: the service has had trouble that its revision does not explain.
+    pub(super) has_other_culprit: bool,
 }
 
 impl Verdicts {
@@ -62,7 +66,12 @@ impl Verdicts {
         let Some(service) = state.service(&deployment.service) else { return v1::Verdict::default() };
         let threshold = service.spec.update_policy().failure_threshold_percent;
         let judge = |evidence: &Evidence| {
-            judge::judge(evidence, &containers(state, &service.id, evidence), threshold, &deployment.accepted)
+            let containers = containers(state, &service.id, evidence);
+            if deployment.is_on_probation() {
+                evidence.probation.unwrap_or_default().confirm(probation::judge(evidence, &containers, threshold))
+            } else {
+                judge::judge(evidence, &containers, threshold, &deployment.accepted)
+            }
         };
         self.read(deployment, judge)
             .unwrap_or_else(|| judge(&Evidence::new(subject(deployment), [], deployment.started_at)))
@@ -76,6 +85,7 @@ impl Verdicts {
             handed_over_at: evidence.handover.at,
             is_handover_complete: evidence.handover.is_complete && evidence.callers.services.is_empty(),
             first_sample_at: evidence.first_sample_at,
+            has_other_culprit: evidence.probation.is_some_and(|probation| probation.has_other_culprit),
         });
         doubts.unwrap_or_default()
     }
@@ -102,15 +112,29 @@ impl Verdicts {
                 Evidence::new(subject(deployment), state.containers_of(&deployment.service), now)
                     .with_baseline(baseline)
             };
-            all.insert(deployment.service.clone(), kept.unwrap_or_else(begin));
+            let mut evidence = kept.unwrap_or_else(begin);
+            if deployment.is_on_probation() {
+                evidence.probation.get_or_insert_default();
+                // Its callers are free to testify on other deployments.
+                evidence.callers.services.clear();
+            }
+            all.insert(deployment.service.clone(), evidence);
         }
         has_added
     }
 
     /// Sets the services that call one whose deployment is being judged.
     pub fn set_callers(&self, service: &ServiceId, callers: BTreeSet<ServiceId>) {
-        if let Some(evidence) = self.lock().get_mut(service) {
+        if let Some(evidence) = self.lock().get_mut(service).filter(|evidence| evidence.probation.is_none()) {
             evidence.callers.services = callers;
+        }
+    }
+
+    /// Sets the requests that a service has had lately, through the ingresses and from anywhere. On probation, they stand in
+    /// for those of old containers that have had too few, like one that has woken for the update.
+    pub fn set_history(&self, service: &ServiceId, requests: [v1::Attempts; 2]) {
+        if let Some(evidence) = self.lock().get_mut(service) {
+            evidence.history.get_or_insert(requests);
         }
     }
 
@@ -131,6 +155,12 @@ impl Verdicts {
         }));
         for (id, evidence) in all.iter_mut() {
             let Some(name) = state.service(id).map(|service| service.qualified_name()) else { continue };
+            if let Some(mut probation) = evidence.probation {
+                let mut own = complaints.iter().filter(|complaint| complaint.service == name);
+                probation.has_other_culprit |= own.any(|it| probation::has_other_culprit(state, id, evidence, it));
+                evidence.probation = Some(probation);
+                continue;
+            }
             let has_changed = |caller| {
                 let mut ends = state.containers_of(caller).map(|container| container.status.finished_at);
                 state.active_deployment(caller).is_some() || ends.any(|at| at > Some(evidence.subject.started_at))
@@ -171,26 +201,33 @@ impl Verdicts {
             };
             let Some(container) = state.container(&id).cloned().or_else(dropped) else { continue };
             // The failures of a caller that is being deployed itself may be its own.
-            if let Some(evidence) = all.get_mut(&container.service) {
-                let rolling = state.active_deployment(&container.service).filter(|it| it.strategy == Rolling);
-                evidence.handover.wave_weight = rolling.and_then(|deployment| deployment.weight);
-                evidence.record(node, &container, sample, now);
-            } else if container.node.as_ref() == Some(node)
-                && let Some(served) = sample.served
+            if all.get(&container.service).is_none_or(|own| own.probation.is_some())
+                && container.node.as_ref() == Some(node)
+                && let Some(served) = &sample.served
                 && let Some((callee, evidence)) = sole_callee(&mut all, &container.service)
                 && !evidence.is_suspended(now)
             {
                 let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref), now);
-                evidence.callers.record(&id, served, cohort);
+                evidence.callers.record(&id, served.clone(), cohort);
+            }
+            if let Some(evidence) = all.get_mut(&container.service) {
+                let rolling = state.active_deployment(&container.service).filter(|it| it.strategy == Rolling);
+                evidence.handover.wave_weight = rolling.and_then(|deployment| deployment.weight);
+                evidence.record(node, &container, sample, now);
             }
         }
     }
 
     /// Ends the current period, in which each node should have reported once.
     pub fn end_period(&self, state: &State) {
-        for evidence in self.lock().values_mut() {
+        for (id, evidence) in self.lock().iter_mut() {
             evidence.refresh(state);
             evidence.end_period();
+            if let Some((probation, service)) = evidence.probation.zip(state.service(id)) {
+                let threshold = service.spec.update_policy().failure_threshold_percent;
+                let assessment = probation::judge(evidence, &containers(state, id, evidence), threshold);
+                evidence.probation = Some(probation.after_period(&assessment));
+            }
         }
     }
 

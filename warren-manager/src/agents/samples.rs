@@ -31,6 +31,8 @@ const MAX_SILENT_INTERVALS: u32 = 10;
 const UPGRADE_POLL: Duration = Duration::from_secs(60);
 /// A service is a caller if it has sent a request within this time.
 const CALLERS_WINDOW: Duration = Duration::from_secs(300);
+/// The time whose requests stand in for those of old containers that have had too few.
+const BASELINE_WINDOW: Duration = Duration::from_secs(86_400);
 
 /// Asks all nodes, because the ingress of each may send requests to any container.
 #[derive(Clone, Debug)]
@@ -51,7 +53,7 @@ impl SampleCollector {
         let mut period_ends = Instant::now();
         loop {
             let (state, is_leader) = (states.borrow_and_update().clone(), *leads.borrow_and_update());
-            let judged: Vec<_> = state.active_deployments().filter(|it| is_leader && it.is_judged()).collect();
+            let judged: Vec<_> = state.undecided_deployments().filter(|it| is_leader && it.is_judged()).collect();
             // Only a further deployment is worth new calls. Samples for those that have ended are ignored until then.
             if self.verdicts.follow(&state, &judged, self.store.now()) {
                 services.send_replace(self.with_callers(&state, &judged));
@@ -80,11 +82,13 @@ impl SampleCollector {
         }
     }
 
-    /// Tells the verdicts who calls the services of these deployments, and returns the names of both.
+    /// Tells the verdicts who calls the services of these deployments and how those have done. Returns the names of both.
     fn with_callers(&self, state: &State, deployments: &[&Arc<Deployment>]) -> Vec<String> {
         for service in deployments.iter().filter_map(|deployment| state.service(&deployment.service)) {
             let callers = self.history.read(CALLERS_WINDOW, |excerpt| excerpt.callers(service));
             self.verdicts.set_callers(&service.id, callers);
+            let requests = self.history.read(BASELINE_WINDOW, |excerpt| excerpt.requests(service));
+            self.verdicts.set_history(&service.id, requests);
         }
         Vec::from_iter(self.verdicts.witnesses(state))
     }

@@ -79,7 +79,7 @@ struct LastRound {
     all_at: Option<Timestamp>,
     /// The versions of the services, or of their runs or scalings if those are later.
     services: HashMap<ServiceId, u64>,
-    /// The versions of the active deployments.
+    /// The versions of the deployments that are active or on probation.
     deployments: BTreeMap<ServiceId, u64>,
     /// When all of them were last reconciled.
     reviewed_at: Timestamp,
@@ -117,7 +117,7 @@ impl LastRound {
                 stale.insert(service.id.clone());
             }
         }
-        let active = state.active_deployments().map(|it| (it.service.clone(), it.version)).collect();
+        let active = state.undecided_deployments().map(|it| (it.service.clone(), it.version)).collect();
         let mut known = std::mem::replace(&mut self.deployments, active);
         let moved = self.deployments.iter().filter(|(id, version)| known.remove(*id) != Some(**version));
         stale.extend(moved.map(|(id, _)| id.clone()));

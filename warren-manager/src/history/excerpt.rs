@@ -9,7 +9,7 @@ use super::{
     archive::{Entity, Millis, Tier},
     coverage::GRACE,
     recording::{Present, Recording},
-    tally::{Tally, Topic},
+    tally::{Count, Tally, Topic},
 };
 use crate::{
     ids::ServiceId,
@@ -56,6 +56,15 @@ impl Excerpt<'_> {
     /// Returns the sums of some of a service's topics, each with the time of its last increase.
     pub(super) fn sums(&self, service: &Service, is_wanted: impl Fn(&Topic) -> bool) -> Vec<(&Topic, Tally, Millis)> {
         self.recording.archive.sums(&Entity::Service(service.id.clone()), self.tier(), self.steps().start, is_wanted)
+    }
+
+    /// Returns a service's requests through the ingresses, and those from anywhere.
+    pub(crate) fn requests(&self, service: &Service) -> [v1::Attempts; 2] {
+        [Topic::Requests, Topic::Served].map(|wanted| {
+            let tally =
+                self.sums(service, |topic| *topic == wanted).pop().map(|(_, tally, _)| tally).unwrap_or_default();
+            v1::Attempts { count: tally[Count::Attempts], failures: tally[Count::Failed] }
+        })
     }
 
     /// Returns the seconds in which those sums were counted; at least 1.

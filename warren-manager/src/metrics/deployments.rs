@@ -48,7 +48,9 @@ impl DeploymentMetrics {
         for service in services.into_iter().map(|id| ServiceId::from(id.as_str())) {
             let mut previous: Option<&Deployment> = None;
             for it in after.deployments_of(&service) {
-                if let Some(ended_at) = it.ended_at.filter(|_| it.version > before.revision()) {
+                // The end of a probation is no second end.
+                let had_ended = before.deployment_to(&service, it.to).is_some_and(|known| !known.is_active());
+                if let Some(ended_at) = it.ended_at.filter(|_| it.version > before.revision() && !had_ended) {
                     self.ended.add(1, &[strategy(it.strategy), KeyValue::new("status", phase(it.phase))]);
                     self.duration.record(ended_at.since(it.started_at).as_secs_f64(), &[strategy(it.strategy)]);
                 }

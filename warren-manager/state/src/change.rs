@@ -9,8 +9,9 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
-    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, ScalingStep, Sealed, SealedAuthority, Secret,
-    Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
+    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, ScalingStep, Sealed,
+    SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume,
+    schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -400,6 +401,7 @@ impl Change {
             }
             Self::Notifier(NotifierChange::Create(new)) if new.selection.omits_log_lines => SCHEMA_20,
             Self::Scale(step) if step.refusal.is_some() => SCHEMA_20,
+            Self::MoveDeployment { to, .. } if to.is_on_probation() => SCHEMA_20,
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
             | Self::Backup(BackupChange::Mounts(_))
             | Self::Stack(_, StackChange::SetOrigin(_))

@@ -1,7 +1,8 @@
 //! Deployments: the replacement of a service's containers by those of another revision.
 //!
 //! The transaction that creates the revision opens the deployment. From then on, the updater and operators move it by
-//! compare-and-swap. It is kept as long as its revision.
+//! compare-and-swap. It is kept as long as its revision. One that has succeeded without evidence is *on probation*: it has
+//! ended, but is still judged, and can still be rolled back (ADR 75).
 
 mod baseline;
 mod open;
@@ -68,6 +69,9 @@ pub struct Deployment {
     pub started_at: Timestamp,
     /// When it ended.
     pub ended_at: Option<Timestamp>,
+    /// Set while it is on probation: when that ends at the latest. Since schema 20.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probation_until: Option<Timestamp>,
 }
 
 /// The furthest that a deployment has come, and a stopwatch for the time since. A container that becomes ready in place
@@ -121,10 +125,16 @@ impl Deployment {
         self.ended_at.is_none()
     }
 
+    /// Whether it has succeeded, but is still judged.
+    #[must_use]
+    pub fn is_on_probation(&self) -> bool {
+        self.probation_until.is_some()
+    }
+
     /// Whether its new containers are being compared with the old ones.
     #[must_use]
     pub fn is_judged(&self) -> bool {
-        self.is_trial && self.is_active() && self.phase != DeploymentPhase::Waiting
+        self.is_on_probation() || (self.is_trial && self.is_active() && self.phase != DeploymentPhase::Waiting)
     }
 
     /// Whether all old containers stay for now, and get successors of the old revision if they fail.
@@ -182,6 +192,7 @@ impl Deployment {
             verdict: self.verdict.clone(),
             message: self.message(),
             restores_revision: self.restores.unwrap_or(0),
+            probation_until: self.probation_until.map(Timestamp::to_proto),
         }
     }
 }
@@ -224,10 +235,22 @@ impl State {
         self.active_deployments.values()
     }
 
+    /// A service's deployment that is on probation.
+    #[must_use]
+    pub fn probation(&self, service: &ServiceId) -> Option<&Arc<Deployment>> {
+        self.probations.get(service)
+    }
+
+    /// All deployments that are active or on probation. No service has both.
+    pub fn undecided_deployments(&self) -> impl Iterator<Item = &Arc<Deployment>> {
+        self.active_deployments.values().chain(self.probations.values())
+    }
+
     /// Returns the deployment that is in this stage.
     pub(super) fn check_stage(&self, stage: &DeploymentStage) -> Result<&Arc<Deployment>, Rejection> {
         let service = self.services.find(&stage.service)?;
-        let found = self.active_deployment(&service.id).filter(|deployment| deployment.stage() == *stage);
+        let undecided = self.active_deployment(&service.id).or_else(|| self.probation(&service.id));
+        let found = undecided.filter(|deployment| deployment.stage() == *stage);
         found.ok_or_else(|| Rejection::Conflict(format!("the deployment of {}", service.label())))
     }
 
@@ -249,7 +272,7 @@ impl State {
     /// Stores a deployment, with events for what has changed.
     fn put_deployment(&mut self, mut deployment: Deployment) {
         let Some(service) = self.services.get(&deployment.service).cloned() else { return };
-        let before = self.active_deployments.remove(&service.id);
+        let before = self.active_deployments.remove(&service.id).or_else(|| self.probations.remove(&service.id));
         for (kind, message) in deployment.events_since(before.as_deref()) {
             let draft = EventDraft::new(format!("deployment.{kind}"), &service.id, &service.spec.name, message);
             self.emit(draft.in_stack(&service.stack));
@@ -258,6 +281,8 @@ impl State {
         let deployment = Arc::new(deployment);
         if deployment.is_active() {
             self.active_deployments.insert(service.id.clone(), Arc::clone(&deployment));
+        } else if deployment.is_on_probation() {
+            self.probations.insert(service.id.clone(), Arc::clone(&deployment));
         }
         self.deployments.insert((service.id.clone(), deployment.to), deployment);
     }
@@ -267,6 +292,7 @@ impl State {
         let is_deleted = !self.services.contains(service);
         if is_deleted {
             self.unstarted.remove(service);
+            self.probations.remove(service);
             self.catalogue.start_order.remove(service);
         }
         let keys = self.deployments_of(service).map(|deployment| (service.clone(), deployment.to));
@@ -277,9 +303,12 @@ impl State {
         }
     }
 
-    /// Finds the active deployments among those of a snapshot.
+    /// Finds the undecided deployments among those of a snapshot.
     pub(super) fn index_deployments(&mut self) {
-        let active = self.deployments.values().filter(|deployment| deployment.is_active());
-        self.active_deployments = active.map(|it| (it.service.clone(), Arc::clone(it))).collect();
+        let [active, probations] = [Deployment::is_active, Deployment::is_on_probation].map(|is_wanted| {
+            let wanted = self.deployments.values().filter(|deployment| is_wanted(deployment));
+            wanted.map(|it| (it.service.clone(), Arc::clone(it))).collect()
+        });
+        (self.active_deployments, self.probations) = (active, probations);
     }
 }

@@ -229,6 +229,8 @@ pub struct State {
     by_node: OrdSet<(NodeId, ContainerId)>,
     #[serde(skip)]
     active_deployments: OrdMap<ServiceId, Arc<Deployment>>,
+    #[serde(skip)]
+    probations: OrdMap<ServiceId, Arc<Deployment>>,
     /// Number of containers that use each revision.
     #[serde(skip)]
     users: OrdMap<(ServiceId, u64), usize>,

@@ -7,6 +7,7 @@ use warren_proto::v1::{self, DeploymentStrategy, FailureAction, Promotion};
 use super::{ServiceSpec, duration};
 
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
+const PROBATION: Duration = Duration::from_secs(600);
 const FAILURE_THRESHOLD_PERCENT: u32 = 5;
 const CANARY_STEPS: [u32; 2] = [10, 50];
 const CANARY_STABILITY_WINDOW: Duration = Duration::from_secs(60);
@@ -27,6 +28,8 @@ pub struct UpdatePolicy {
     pub on_failure: FailureAction,
     /// By how many percentage points the new revision's share of failures must exceed the old one's to be worse.
     pub failure_threshold_percent: u32,
+    /// For how long a deployment that has succeeded without evidence is still judged.
+    pub probation: Duration,
     /// Never empty.
     pub canary_steps: Vec<u32>,
     /// How long each step lasts with automatic promotion.
@@ -83,6 +86,7 @@ impl From<v1::UpdateConfig> for UpdatePolicy {
             progress_deadline: or(config.progress_deadline, PROGRESS_DEADLINE),
             on_failure: warren_rollout::failure_action(&config, strategy),
             failure_threshold_percent: if_set(config.failure_threshold_percent).unwrap_or(FAILURE_THRESHOLD_PERCENT),
+            probation: or(config.probation, PROBATION),
             canary_stability_window: or(config.canary_stability_window, CANARY_STABILITY_WINDOW),
             blue_green_grace_period: or(config.blue_green_grace_period, BLUE_GREEN_GRACE_PERIOD),
             promotion: if_set(config.promotion()).unwrap_or(Promotion::Auto),

@@ -4,12 +4,13 @@
 //! Environment variables: `PORT` (default: 8000), `DELAY_MS` before listening (default: 3000), `ADDRESS` (default:
 //! 0.0.0.0), `RESETS` to reset connections instead of closing them. Responses contain `VERSION` and `SECRET`,
 //! and the hostname in a header. Except for `/healthz`, a random `FAIL_PERCENT` of them have status 500, and each takes a
-//! random time below `JITTER_MS`, in addition to `LATENCY_MS`.
+//! random time below `JITTER_MS`, in addition to `LATENCY_MS`. None fails within `FAIL_AFTER_MS` of the first.
 
 use std::{
     env,
     hash::{BuildHasher as _, RandomState},
-    time::Duration,
+    sync::OnceLock,
+    time::{Duration, Instant},
 };
 
 use tokio::{
@@ -17,6 +18,8 @@ use tokio::{
     net::{TcpListener, TcpStream},
     signal::unix::{SignalKind, signal},
 };
+
+static FIRST_REQUEST: OnceLock<Instant> = OnceLock::new();
 
 fn setting(name: &str, default: &str) -> String {
     env::var(name).unwrap_or_else(|_| default.to_owned())
@@ -59,7 +62,7 @@ async fn answer(client: TcpStream, body: &str) -> std::io::Result<()> {
     let (mut client, hostname) = (BufReader::new(client), setting("HOSTNAME", ""));
     let number = |name| setting(name, "0").parse::<u64>().map_err(std::io::Error::other);
     let (fail_percent, jitter_ms) = (number("FAIL_PERCENT")?, number("JITTER_MS")?);
-    let latency_ms = number("LATENCY_MS")?;
+    let (latency_ms, fail_after) = (number("LATENCY_MS")?, Duration::from_millis(number("FAIL_AFTER_MS")?));
     loop {
         let (mut head, mut line) = (String::new(), String::new());
         while line != "\r\n" {
@@ -73,7 +76,8 @@ async fn answer(client: TcpStream, body: &str) -> std::io::Result<()> {
         if !is_check && latency_ms + jitter_ms > 0 {
             tokio::time::sleep(Duration::from_millis(latency_ms + random(jitter_ms))).await;
         }
-        let status = if !is_check && random(100) < fail_percent { "500 Internal Server Error" } else { "200 OK" };
+        let may_fail = !is_check && FIRST_REQUEST.get_or_init(Instant::now).elapsed() >= fail_after;
+        let status = if may_fail && random(100) < fail_percent { "500 Internal Server Error" } else { "200 OK" };
         let closes = head.contains("connection: close");
         let connection = if closes { "close" } else { "keep-alive" };
         let headers = format!("Hostname: {hostname}\r\nContent-Length: {}\r\nConnection: {connection}", body.len());

@@ -116,6 +116,10 @@ pub(super) struct UpdateOptions {
     /// 5]
     #[arg(long, value_name = "POINTS", help_heading = "Updates")]
     failure_threshold: Option<u32>,
+    /// With --on-failure rollback: for how long a revision is still judged if its deployment has had too few requests;
+    /// 0s turns that off [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
+    probation: Option<pbjson_types::Duration>,
     /// Percentages of the traffic that canaries get, in ascending order [default: 10,50]
     #[arg(long, value_name = "PERCENT,...", value_delimiter = ',', help_heading = "Updates")]
     canary_steps: Vec<u32>,
@@ -153,6 +157,7 @@ impl UpdateOptions {
         set(&mut config.progress_deadline, self.progress_deadline);
         set(&mut config.on_failure, self.on_failure);
         set(&mut config.failure_threshold_percent, self.failure_threshold);
+        set(&mut config.probation, self.probation);
         set(&mut config.canary_stability_window, self.canary_window);
         set(&mut config.blue_green_grace_period, self.blue_green_grace);
         set(&mut config.promotion, self.promotion);

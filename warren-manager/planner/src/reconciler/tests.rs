@@ -1,5 +1,6 @@
 mod deployments;
 mod docker_defaults;
+mod probation;
 mod rig;
 mod shutdown;
 mod spread;

@@ -20,8 +20,13 @@ pub(super) fn dead_end(deployment: &Deployment, survey: &Survey<'_>) -> Option<v
         Some((VerdictReason::Restarts, what))
     });
     let (reason, what) = failures.find(|(reason, _)| !deployment.accepted.contains(reason))?;
+    Some(of_container(reason, &what))
+}
+
+/// Returns the verdict "worse", because of `what` a new container does.
+pub(super) fn of_container(reason: VerdictReason, what: &str) -> v1::Verdict {
     let message = format!("a new container {}", what.trim_end_matches(": "));
-    Some(v1::Verdict { outcome: VerdictOutcome::Worse.into(), reason: reason.into(), message })
+    v1::Verdict { outcome: VerdictOutcome::Worse.into(), reason: reason.into(), message }
 }
 
 /// Updates a deployment's progress and verdict.

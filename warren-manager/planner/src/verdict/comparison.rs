@@ -180,6 +180,13 @@ impl Comparison {
         }
     }
 
+    /// Compares with these counts of the whole service, if the old containers' own are too few.
+    pub(super) fn widen_baseline(&mut self, history: v1::Attempts) {
+        if self.past().unwrap_or_default().count < MIN_SAMPLES.min(history.count as f64) {
+            self.inherited = Some(history.into());
+        }
+    }
+
     /// Returns the counts with which new containers are compared when the old ones have no more operations.
     pub(super) fn baseline(&self) -> Option<Ratio> {
         self.past().map(|all| Ratio::with_share(all.count, all.share().max(self.latest.share())))

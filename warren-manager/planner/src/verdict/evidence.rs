@@ -15,6 +15,7 @@ use warren_proto::v1;
 use super::{
     callers::Callers,
     comparison::{Cohort, Comparison},
+    confirmation::Probation,
     growth::Growth,
     handover::Handover,
     traffic::{Provenance, RequestSample, Traffic},
@@ -52,6 +53,10 @@ pub(super) struct Evidence {
     pub(super) handover: Handover,
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
+    /// Set once the deployment is on probation.
+    pub(super) probation: Option<Probation>,
+    /// The service's requests before the deployment: the forwarded ones, and the served ones.
+    pub(super) history: Option<[v1::Attempts; 2]>,
     /// When a new container's node has first sent a sample of it.
     pub(super) first_sample_at: Option<Timestamp>,
     pub(super) since: Timestamp,
@@ -111,6 +116,8 @@ impl Evidence {
             handover: Handover::default(),
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
+            probation: None,
+            history: None,
             first_sample_at: None,
             since: now,
             unreadable_responses: [0; 2],
@@ -251,6 +258,10 @@ impl Evidence {
 
     pub(super) fn end_period(&mut self) {
         self.inherit_baseline();
+        if let Some([forwarded, served]) = self.history.filter(|_| self.probation.is_some()) {
+            self.forwarded.failures.widen_baseline(forwarded);
+            self.served.failures.widen_baseline(served);
+        }
         self.forwarded.end_period();
         self.served.end_period();
         self.callers.end_period();

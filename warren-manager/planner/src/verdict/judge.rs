@@ -10,10 +10,14 @@ use super::{
     comparison::{Compared, Conclusion, MIN_SAMPLES, Ratio},
     crashes,
     evidence::Evidence,
+    traffic::Traffic,
     witnesses::Relation,
 };
 
-const BLIND: &str = "the results of its requests cannot be seen: they are encrypted, or in another protocol";
+pub(super) const BLIND: &str = "the results of its requests cannot be seen: they are encrypted, or in another protocol";
+
+/// A comparison, and the verdict that it alone would give.
+pub(super) type Signal = (Compared, v1::Verdict);
 
 /// Returns the verdict on a deployment. `containers` are those of its service, including the ended ones.
 /// The reasons that an operator has `accepted` come last, so that they hide no other.
@@ -23,37 +27,21 @@ pub(super) fn judge(
     threshold_percent: u32,
     accepted: &[VerdictReason],
 ) -> v1::Verdict {
-    let (subject, threshold) = (evidence.subject, f64::from(threshold_percent) / 100.0);
-    let oom_kills = crashes::compare(subject, containers, threshold, |it| evidence.oom_kills(it)).map(|(new, old)| {
-        worse(VerdictReason::OomKills, format!("{new} processes were killed for lack of memory, before {old}"))
-    });
-    let restarts = crashes::compare(subject, containers, threshold, crashes::failures)
-        .map(|(new, old)| worse(VerdictReason::Restarts, format!("new containers failed {new} times, before {old}")));
-
+    let threshold = f64::from(threshold_percent) / 100.0;
     let Evidence { forwarded, served, .. } = evidence;
-    let hang = forwarded.hung_requests().or_else(|| served.hung_requests()).map(|requests| {
-        worse(VerdictReason::RequestFailures, format!("new containers answered none of their last {requests} requests"))
-    });
-
-    let [slow_forwarded, slow_served] =
-        [forwarded, served].map(|traffic| format!("took over {:.0} ms", traffic.latency.limit.unwrap_or(0.0) * 1000.0));
-    let mut signals = [
-        (&forwarded.failures, VerdictReason::RequestFailures, "requests", "failed"),
-        (&served.failures, VerdictReason::RequestFailures, "requests", "failed"),
-        (&evidence.dns_queries, VerdictReason::DnsFailures, "DNS queries", "failed"),
-        (&evidence.connects, VerdictReason::ConnectFailures, "connections", "failed"),
-        (&forwarded.latency.slow, VerdictReason::Latency, "requests", slow_forwarded.as_str()),
-        (&served.latency.slow, VerdictReason::Latency, "requests", slow_served.as_str()),
-    ]
-    .map(|(comparison, reason, operations, fault)| {
+    let mut signals = Vec::from([forwarded, served].map(|traffic| failed_requests(traffic, threshold)));
+    for (comparison, reason, operations) in [
+        (&evidence.dns_queries, VerdictReason::DnsFailures, "DNS queries"),
+        (&evidence.connects, VerdictReason::ConnectFailures, "connections"),
+    ] {
         let compared = comparison.clone().conclude(threshold);
-        (compared, describe(compared, reason, operations, fault))
-    })
-    .to_vec();
-    for compared in [forwarded, served].into_iter().filter_map(|traffic| traffic.rejections.conclude(threshold)) {
-        signals.push((compared, describe(compared, VerdictReason::RequestFailures, "requests", "were rejected")));
+        signals.push((compared, describe(compared, reason, operations, "failed")));
     }
-    signals.sort_by_key(|(compared, _)| Reverse((compared.conclusion, compared.new.count > 0.0)));
+    signals.extend([forwarded, served].map(|traffic| slow_requests(traffic, threshold)));
+    signals.extend(
+        [forwarded, served].into_iter().filter_map(|it| it.rejections.conclude(threshold)).map(rejected_requests),
+    );
+    put_decisive_first(&mut signals);
 
     let (compared, leading) = &mut signals[0];
     if compared.conclusion != Conclusion::Worse && evidence.is_blind() {
@@ -72,8 +60,46 @@ pub(super) fn judge(
 
     let incident = evidence.witnesses.incident(threshold).map(describe_incident);
     let signals = signals.into_iter().map(|(_, verdict)| verdict);
-    let all = oom_kills.into_iter().chain(restarts).chain(hang).chain(signals).chain(incident);
+    let all = breakdowns(evidence, containers, threshold, crashes::failures).chain(signals).chain(incident);
     all.min_by_key(|it| (it.outcome() != VerdictOutcome::Worse, accepted.contains(&it.reason()))).unwrap_or_default()
+}
+
+/// Returns the verdicts that need no test of significance: OOM kills, failed containers and a hang. All are "worse".
+pub(super) fn breakdowns(
+    evidence: &Evidence,
+    containers: &[&Container],
+    threshold: f64,
+    failures: impl Fn(&Container) -> u64,
+) -> impl Iterator<Item = v1::Verdict> {
+    let Evidence { subject, forwarded, served, .. } = evidence;
+    let oom_kills = crashes::compare(*subject, containers, threshold, |it| evidence.oom_kills(it)).map(|(new, old)| {
+        worse(VerdictReason::OomKills, format!("{new} processes were killed for lack of memory, before {old}"))
+    });
+    let restarts = crashes::compare(*subject, containers, threshold, failures)
+        .map(|(new, old)| worse(VerdictReason::Restarts, format!("new containers failed {new} times, before {old}")));
+    let hang = forwarded.hung_requests().or_else(|| served.hung_requests()).map(|requests| {
+        worse(VerdictReason::RequestFailures, format!("new containers answered none of their last {requests} requests"))
+    });
+    [oom_kills, restarts, hang].into_iter().flatten()
+}
+
+pub(super) fn failed_requests(traffic: &Traffic, threshold: f64) -> Signal {
+    let compared = traffic.failures.clone().conclude(threshold);
+    (compared, describe(compared, VerdictReason::RequestFailures, "requests", "failed"))
+}
+
+pub(super) fn slow_requests(traffic: &Traffic, threshold: f64) -> Signal {
+    let compared = traffic.latency.slow.clone().conclude(threshold);
+    let fault = format!("took over {:.0} ms", traffic.latency.limit.unwrap_or(0.0) * 1000.0);
+    (compared, describe(compared, VerdictReason::Latency, "requests", &fault))
+}
+
+pub(super) fn rejected_requests(compared: Compared) -> Signal {
+    (compared, describe(compared, VerdictReason::RequestFailures, "requests", "were rejected"))
+}
+
+pub(super) fn put_decisive_first(signals: &mut [Signal]) {
+    signals.sort_by_key(|(compared, _)| Reverse((compared.conclusion, compared.new.count > 0.0)));
 }
 
 /// Names no caller: it may be of another stack.

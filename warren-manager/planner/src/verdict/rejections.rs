@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use warren_measurements::Acceptance;
 
 use super::{
-    comparison::{Cohort, Compared, Comparison, Conclusion, SEVERAL},
+    comparison::{Cohort, Compared, Comparison, Conclusion, MIN_SAMPLES, SEVERAL},
     growth::Growth,
 };
 
@@ -18,6 +18,8 @@ const WINDOW: usize = 10;
 const IMBALANCE: f32 = 4.0;
 /// Containers that reject this many times as much as they accept have hardly a satisfied client.
 const NEARLY_ALL: f32 = 20.0;
+/// Periods without an accepted request after which a site that has visitors is gone.
+const GONE_AFTER: u32 = 30;
 
 #[derive(Debug)]
 pub(super) struct Rejections {
@@ -33,6 +35,10 @@ pub(super) struct Rejections {
     has_differed: bool,
     /// The most that the old containers have rejected in a window.
     old_peak: f32,
+    has_new_accepted: bool,
+    /// What the new containers have rejected since they last accepted a request, and in how many periods.
+    streak: f32,
+    streak_periods: u32,
 }
 
 impl Rejections {
@@ -46,6 +52,9 @@ impl Rejections {
             periods: 0.0,
             has_differed: false,
             old_peak: 0.0,
+            has_new_accepted: false,
+            streak: 0.0,
+            streak_periods: 0,
         }
     }
 
@@ -69,6 +78,9 @@ impl Rejections {
             self.before = self.before + old + new;
             self.periods_before = self.periods;
         }
+        self.has_new_accepted |= new.accepted > 0.0;
+        self.streak = if new.accepted > 0.0 { 0.0 } else { self.streak + new.rejected };
+        self.streak_periods = if self.streak > 0.0 { self.streak_periods + 1 } else { 0 };
         self.recent.push_front([old, new]);
         self.recent.truncate(WINDOW);
         self.old_peak = self.old_peak.max(self.recent(Cohort::Old).rejected);
@@ -84,6 +96,19 @@ impl Rejections {
             }
             _ => None,
         }
+    }
+
+    /// Like [`Self::conclude`], for a small site. Its rates tell nothing, and a scanner may well send most of its requests.
+    /// So the new containers are worse only if they have stopped accepting any.
+    pub(super) fn conclude_on_probation(&self, threshold: f64) -> Option<Compared> {
+        if self.streak < SEVERAL as f32 || !self.shares.differs_markedly() {
+            return None;
+        }
+        // A scanner that is alone with a sound site is let in at `/`, and nowhere else.
+        let has_visitors = self.shares.has_recent_counts() || !self.has_new_accepted;
+        let is_gone = has_visitors && self.streak_periods >= GONE_AFTER && f64::from(self.streak) >= MIN_SAMPLES;
+        let compared = self.shares.clone().conclude(threshold);
+        Some(if is_gone { compared } else { Compared { conclusion: Conclusion::Doubtful, ..compared } })
     }
 
     fn is_borne_out(&self) -> bool {

@@ -1,4 +1,5 @@
 mod releases;
+mod small_sites;
 
 use std::time::Duration;
 

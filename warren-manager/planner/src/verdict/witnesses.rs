@@ -8,7 +8,7 @@ use warren_measurements::Complaint;
 /// An onset is the beginning of a step of reports, which may be this much before its cause.
 const ONSET_ERROR: Duration = Duration::from_secs(5);
 /// Trouble that begins later than this after a change of containers is not due to it.
-const COINCIDENT: Duration = Duration::from_secs(30);
+pub(super) const COINCIDENT: Duration = Duration::from_secs(30);
 /// The time after a change of containers in which clients reconnect, and caches fill.
 const RECOVERY: Duration = Duration::from_secs(15);
 
@@ -123,6 +123,6 @@ fn identity(complaint: &Complaint) -> (String, Option<String>) {
     (complaint.service.clone(), complaint.culprit.clone())
 }
 
-fn time(unix_seconds: i64) -> Timestamp {
+pub(super) fn time(unix_seconds: i64) -> Timestamp {
     Timestamp(unix_seconds.max(0) as u64 * 1000)
 }

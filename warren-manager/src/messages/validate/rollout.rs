@@ -20,6 +20,7 @@ pub(super) fn update_config(config: &mut v1::UpdateConfig) -> Result<(), Invalid
         ("spec.update_config.progress_deadline", &mut config.progress_deadline),
         ("spec.update_config.canary_stability_window", &mut config.canary_stability_window),
         ("spec.update_config.blue_green_grace_period", &mut config.blue_green_grace_period),
+        ("spec.update_config.probation", &mut config.probation),
     ] {
         faults.take(timeout(path, wire));
     }

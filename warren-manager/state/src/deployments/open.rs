@@ -17,6 +17,7 @@ impl State {
         if !is_new || self.schema() < SCHEMA_17 || service.spec.mode == Mode::Job {
             return;
         }
+        self.end_probation(id, &trigger);
         let is_outdated = |it: &Arc<Container>| it.desired == Desired::Running && it.revision.number != to;
         let replaces_any = self.containers_of(id).any(is_outdated);
         let active = self.active_deployment(id).cloned().map(Arc::unwrap_or_clone);
@@ -49,6 +50,17 @@ impl State {
         if matches!(trigger, Trigger::Rollback { .. }) || replaces_any || is_woken {
             self.put_deployment(Deployment { paused, ..self.new_deployment(&service, from, &trigger, is_trial) });
         }
+    }
+
+    /// Ends the probation of a service's previous revision. It has failed if a verdict is the reason for the new one.
+    fn end_probation(&mut self, service: &ServiceId, trigger: &Trigger) {
+        let Some(mut deployment) = self.probation(service).cloned().map(Arc::unwrap_or_clone) else { return };
+        deployment.end_probation();
+        if let Trigger::Rollback { verdict: Some(verdict), .. } = trigger {
+            deployment.verdict = Some(verdict.clone());
+            deployment.end(DeploymentPhase::RolledBack, self.at);
+        }
+        self.put_deployment(deployment);
     }
 
     /// Records that a service's new revision must wait for its dependencies, even if it replaces no containers.
@@ -100,6 +112,7 @@ impl State {
             deadline: None,
             started_at: self.at,
             ended_at: None,
+            probation_until: None,
         }
     }
 

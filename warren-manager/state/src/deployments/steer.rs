@@ -102,6 +102,11 @@ impl Deployment {
         self.reset_stopwatch();
     }
 
+    /// Stops judging it.
+    pub fn end_probation(&mut self) {
+        (self.probation_until, self.baseline) = (None, None);
+    }
+
     /// Starts the progress deadline anew, and forgets that it has passed.
     pub fn note_progress(&mut self) {
         self.reset_stopwatch();

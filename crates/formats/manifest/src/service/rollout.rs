@@ -43,6 +43,8 @@ shape! {
         auto_rollback_enabled: Option<bool>,
         /// By how many percentage points new containers must fail more often than old ones to be worse. Default: 5.
         failure_threshold_percent: Option<NonZeroU32> => failure_threshold_percent,
+        /// With `onFailure: rollback`, for how long a deployment that has had too few requests is still judged. Default: 10m.
+        probation: Option<Duration> => probation,
         /// Percentages of the traffic that canaries get. Default: `[10, 50]`.
         canary_steps: Option<Vec<u32>> => canary_steps,
         /// How long each step lasts with automatic promotion. Default: 1m.

@@ -61,6 +61,7 @@ spec:
     canarySteps: [5, 50]
     canaryStabilityWindow: 5m
     blueGreenGracePeriod: 1h
+    probation: 30m
     promotion: manual
 ---
 apiVersion: warren.io/v1

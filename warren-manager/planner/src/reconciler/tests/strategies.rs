@@ -172,7 +172,9 @@ fn a_new_leader_watches_a_service_with_clients_before_its_deployment_succeeds() 
             rig.doubts.first_sample_at = Some(Timestamp(rig.world.now));
         }
         assert_eq!(rig.reach(Succeeded), watch, "{unreadable_responses} {silence:?}");
-        assert_eq!(rig.deployment().baseline, None);
+        rig.verdict = VerdictOutcome::NoWorse;
+        rig.tick();
+        assert_eq!(rig.deployment().baseline, None, "after its probation");
     }
 }
 
