@@ -166,8 +166,12 @@ fn if_changed<T: Clone + PartialEq>(sent: &mut T, list: T) -> Option<T> {
 fn kept_images(state: &State, node: &NodeId) -> v1::KeptImages {
     let may_start_again = |container: &&Arc<Container>| {
         let service = state.service(&container.service);
-        container.status.state.is_terminal()
-            && service.is_some_and(|service| service.spec.container.image == container.revision.spec.image)
+        // A tag may have moved on.
+        let is_same = |wanted: &v1::ContainerSpec| {
+            (&wanted.image, &wanted.image_digest)
+                == (&container.revision.spec.image, &container.revision.spec.image_digest)
+        };
+        container.status.state.is_terminal() && service.is_some_and(|service| is_same(&service.spec.container))
     };
     let mut names = BTreeSet::new();
     for container in state.containers_on(node).filter(may_start_again) {
