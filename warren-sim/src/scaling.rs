@@ -58,7 +58,9 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
     let shared = Shared::new((1..=MANAGERS).collect(), is_verbose);
     let mut sim = simulator::build(seed);
     manager::install(&mut sim, MANAGERS, seed, &shared)?;
-    let agents = Vec::from_iter((1..=NODES).map(|number| Agent::new(number, seed, shared.clone())));
+    // One that tries managers at random can miss the leader until it counts as down, and its clients then fail by design.
+    let agents =
+        Vec::from_iter((1..=NODES).map(|number| Agent::new(number, seed, shared.clone()).knowing_the_leader()));
     for hosted in agents.clone() {
         sim.host(hosted.id.clone(), move || agent::run(vec![hosted.clone()]));
     }
