@@ -130,7 +130,7 @@ fn requests_are_not_routed_to_down_nodes() {
 
 #[test]
 fn cordoned_nodes_and_label_constraints_restrict_scheduling() {
-    let (world, _other, _second) = start_two_nodes("cordoned", &["--label", "disk=slow"]);
+    let (world, _other, second) = start_two_nodes("cordoned", &["--label", "disk=slow"]);
     world.create("web", 2, &[], EXIT_ON_SIGTERM);
     until_on(&world, "web", 1, 1);
     let _ = world.warren(&["node", "cordon", "node-2"]).succeeded();
@@ -168,6 +168,8 @@ fn cordoned_nodes_and_label_constraints_restrict_scheduling() {
         assert!(refused.stderr.contains(why), "{wrong:?}: {}", refused.stderr);
     }
     let _ = world.warren(&["node", "drain", "nobody"]).failed(3);
+    // It may still be deleting a task, whose shim would outlive a kill.
+    let _ = second.terminate();
 }
 
 #[test]
