@@ -16,6 +16,7 @@ use std::{
 
 use warren_findings::{Diagnosis, Evidence, INTERVAL, LastRequests, cause};
 use warren_manager_state::{Service, State, clock::Timestamp, stack_named};
+use warren_measurements::limits::COINCIDENT;
 use warren_proto::v1::{self, FindingKind};
 use warren_spec::Stack;
 
@@ -256,6 +257,11 @@ pub fn add_earlier_faults(report: &mut v1::ServiceFindings, of_node: &Evidence<'
 #[must_use]
 pub fn qualified_name(report: &v1::ServiceFindings) -> String {
     stack_named(&report.stack).qualify(&report.name)
+}
+
+/// Whether two onsets are those of one outage.
+pub(crate) fn onsets_coincide(one: Timestamp, other: Timestamp) -> bool {
+    one.since(other).max(other.since(one)) <= Duration::from_secs(COINCIDENT.into())
 }
 
 fn as_cause<'a>((service, explained): (&'a String, &'a mut Explained)) -> (&'a str, &'a mut v1::RootCause) {

@@ -49,6 +49,10 @@ pub const MOST: f32 = 0.5;
 /// within that time after a good deployment.
 pub const LASTING: u32 = 20;
 
+/// The seconds within which two onsets are those of one outage. A call that hangs counts only after 10 s, and is reported
+/// a step later.
+pub const COINCIDENT: u32 = 15;
+
 /// The seconds by which a single request must exceed the usual time to be slow in a verdict. It takes the place of
 /// [`UNUSUAL_DELAY`], which is for means: single requests scatter more.
 pub const UNUSUAL_REQUEST_DELAY: f64 = 0.05;

@@ -4,15 +4,14 @@
 //! takes a call to each node, so the leader does it every few seconds at most, and uses the lines for all causes of about
 //! the same onset.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use warren_findings::cause;
 use warren_manager_state::{clock::Timestamp, time_of};
 use warren_proto::v1;
 use warren_spec::Stack;
 
-/// The time within which two onsets are the same. The services of one chain notice an outage up to that far apart.
-const SAME_ONSET: Duration = Duration::from_secs(15);
+use super::onsets_coincide;
 
 /// The log of a service, to be read around an onset.
 #[derive(Clone, Debug)]
@@ -37,10 +36,10 @@ impl LogLines {
             let onset = time_of(cause.since);
             for witness in witnesses {
                 let (stack, name) = own.resolve(witness);
-                let read = self.0.iter().find(|(log, _)| {
-                    let distance = log.onset.since(onset).max(onset.since(log.onset));
-                    log.stack == stack && log.service == name && distance <= SAME_ONSET
-                });
+                let read = self
+                    .0
+                    .iter()
+                    .find(|(log, _)| log.stack == stack && log.service == name && onsets_coincide(log.onset, onset));
                 let lines = read.into_iter().flat_map(|(_, lines)| lines);
                 cause
                     .log_lines

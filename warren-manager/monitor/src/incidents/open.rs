@@ -21,6 +21,7 @@ use warren_proto::v1::{self, Severity};
 use warren_spec::Stack;
 
 use super::retention::for_record;
+use crate::causes::onsets_coincide;
 
 /// The time in which nothing may show before an incident has ended. Then the history has its last step of 10 s in full.
 const QUIET: Duration = Duration::from_secs(12);
@@ -30,9 +31,6 @@ const WARM_UP: Duration = Duration::from_secs(45);
 
 /// The time for which an incident settles. Calls that hang, replicas and log lines each take about 10 s to show.
 const SETTLING: Duration = Duration::from_secs(20);
-
-/// The time within which two onsets are those of one outage. A client whose calls hang notices that after 10 s.
-const COINCIDENT: Duration = Duration::from_secs(15);
 
 /// The healthy time after which a fault is another one, even with the same culprit: four steps. A single fault that comes
 /// and goes with its requests has shorter pauses.
@@ -373,8 +371,7 @@ fn replace_keeping_details(recorded: &mut v1::RootCause, mut later: v1::RootCaus
 }
 
 pub(super) fn began_together(one: &v1::RootCause, other: &v1::RootCause) -> bool {
-    let [one, other] = [one, other].map(|cause| time_of(cause.since));
-    one.since(other).max(other.since(one)) <= COINCIDENT
+    onsets_coincide(time_of(one.since), time_of(other.since))
 }
 
 fn qualified_chain(own: &Stack, cause: &v1::RootCause) -> Vec<String> {

@@ -17,14 +17,14 @@
 //! | `Stalled` | a worker has stopped its calls |
 //! | `NoContainer` | it has lost all its containers, so that nothing counts its requests |
 
-use warren_measurements::limits::LASTING;
+use warren_measurements::limits::{COINCIDENT, LASTING};
 use warren_proto::v1::{CauseKind, Severity};
 
 use super::{
     culprit,
     harm::Harm,
     silence,
-    suspects::{COINCIDENT, Edge, Manner, Suspect, edges, suspects},
+    suspects::{Edge, Manner, Suspect, edges, suspects},
     view::{Service, View},
 };
 use crate::{

@@ -7,7 +7,7 @@
 //! Three kinds of trouble leave no failures in the counts of an edge, and are recognised by other signs: calls that
 //! hang, calls that are rejected, and calls that the client gives up early.
 
-use warren_measurements::limits::{MOST, SEVERAL};
+use warren_measurements::limits::{COINCIDENT, MOST, SEVERAL};
 use warren_proto::v1::FindingKind;
 
 use super::{
@@ -21,9 +21,6 @@ use crate::{
     judge::figures,
     signals::{Counts, Departure, Measure, Track},
 };
-
-/// The seconds within which two onsets coincide. A call that hangs counts only after 10 s, and is reported a step later.
-pub(super) const COINCIDENT: Seconds = 15;
 
 /// The part of a harm, from 0 to 1, for which a suspect must account. So there are at most four.
 const MIN_PORTION: f32 = 0.25;
