@@ -1,4 +1,4 @@
-//! Undoes the escapes of URLs and of quoted strings.
+//! Undoes the escapes of URLs, of quoted strings and of HTML.
 //!
 //! Programs differ in which characters they escape, and in the case of hex digits. So the text is decoded, instead of
 //! searching it for every possible encoding.
@@ -15,17 +15,18 @@ pub(crate) struct Unescaped {
 /// Reads the escape at the start of a text, if there is one. Returns the bytes that it stands for, and its length.
 type Escape = fn(&[u8]) -> Option<(Vec<u8>, usize)>;
 
+/// Each kind of escape, with the byte that begins it.
+const KINDS: [(u8, Escape); 3] = [(b'%', percent), (b'\\', backslash), (b'&', character_reference)];
+
 /// Returns the other texts that this one may stand for. Each kind of escape is also undone alone, because a secret may
-/// contain what looks like the other kind.
+/// contain what looks like another kind.
 pub(crate) fn readings(text: &[u8]) -> Vec<Unescaped> {
-    let either: Escape = |rest| percent(rest).or_else(|| backslash(rest));
-    let kinds: &[Escape] = match (text.contains(&b'%'), text.contains(&b'\\')) {
-        (false, false) => &[],
-        (true, false) => &[percent],
-        (false, true) => &[backslash],
-        (true, true) => &[percent, backslash, either],
-    };
-    kinds.iter().map(|escape| Unescaped::new(text, *escape)).collect()
+    let present = KINDS.iter().filter(|(first, _)| text.contains(first));
+    let mut escapes = Vec::from_iter(present.map(|(_, escape)| *escape));
+    if escapes.len() > 1 {
+        escapes.push(|rest| KINDS.iter().find_map(|(_, escape)| escape(rest)));
+    }
+    escapes.into_iter().map(|escape| Unescaped::new(text, escape)).collect()
 }
 
 impl Unescaped {
@@ -70,6 +71,25 @@ fn backslash(text: &[u8]) -> Option<(Vec<u8>, usize)> {
         b't' => Some((vec![b'\t'], 2)),
         _ => kind.is_ascii_punctuation().then(|| (vec![*kind], 2)),
     }
+}
+
+/// Reads `&amp;`, `&#39;` or `&#x27;`, as templates write them into an error page. Those use only the five names of XML.
+fn character_reference(text: &[u8]) -> Option<(Vec<u8>, usize)> {
+    /// The length of `#x10FFFF;`.
+    const MAX_LENGTH: usize = 9;
+    let rest = text.strip_prefix(b"&")?;
+    let name = &rest[..rest.iter().take(MAX_LENGTH).position(|byte| *byte == b';')?];
+    let character = match name {
+        b"amp" => '&',
+        b"lt" => '<',
+        b"gt" => '>',
+        b"quot" => '"',
+        b"apos" => '\'',
+        [b'#', b'x' | b'X', digits @ ..] => char::from_u32(hex(digits)?)?,
+        [b'#', digits @ ..] => char::from_u32(str::from_utf8(digits).ok()?.parse().ok()?)?,
+        _ => return None,
+    };
+    Some((character.to_string().into_bytes(), name.len() + "&;".len()))
 }
 
 fn hex(digits: &[u8]) -> Option<u32> {

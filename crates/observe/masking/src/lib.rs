@@ -2,7 +2,7 @@
 //!
 //! A [`Mask`] finds them in two ways:
 //!
-//! - by value, if it was made from them: as they are, escaped for a URL or for JSON, and in base64;
+//! - by value, if it was made from them: as they are, escaped for a URL, JSON or HTML, and in base64;
 //! - by form, for any text: a password in a URL, a value after `password=` or `Bearer`, and the like.
 //!
 //! A text must be masked before it is shortened. Half a secret has neither its value nor its form.
