@@ -1,8 +1,16 @@
 //! Says what speaks against the new containers before any comparison proves it.
 //!
 //! A default watch lasts 5 s, which is often too short for a proof. So each kind of evidence has a rule of thumb, and
-//! any one of them makes the new containers *suspect*. A suspicion fails no deployment by itself: it prolongs the watch
-//! ("Extended watches" in docs/reference/deployments.md), and lets a complaint be attributed to the deployment.
+//! any one of them makes the new containers *suspect*:
+//!
+//! - They answer nothing, or keep twice as many requests waiting as the old ones.
+//! - Their failed, rejected or slow requests, or their callers', are markedly above the old share; see `ratio`.
+//! - Their failed DNS queries or connections are grossly above it.
+//! - The clients of the old containers have not arrived.
+//! - An incident may have begun with them.
+//!
+//! A suspicion fails no deployment by itself: it prolongs the watch, and lets a complaint be attributed to the
+//! deployment.
 
 use warren_manager_state::{Container, clock::Timestamp};
 use warren_measurements::limits::SEVERAL;
@@ -15,7 +23,7 @@ use crate::verdict::{
 };
 
 /// The factor by which a new container's open requests must exceed the most that an old one has had, with [`SEVERAL`]
-/// on top. It leaves room for uneven load. See "Extended watches" in docs/reference/deployments.md.
+/// on top. It leaves room for uneven load.
 const BACKLOG_FACTOR: u64 = 2;
 
 impl Evidence {
