@@ -29,8 +29,8 @@ const BAD_REQUEST_WEIGHT: f64 = 4.0;
 pub(super) struct Probation {
     /// The consecutive periods after which the verdict was "worse".
     worse_periods: u32,
-    /// The new cohort's counts behind the latest such verdict.
-    counts: Ratio,
+    /// The counts behind the latest such verdict.
+    counts: Option<SignalCounts>,
     /// The good requests since the first such verdict that no bad one has cancelled.
     credit: f64,
     /// Whether the service has had trouble that its revision does not explain. It is never reset.
@@ -40,8 +40,16 @@ pub(super) struct Probation {
 /// A verdict that has not been confirmed yet.
 pub(super) struct Assessment {
     pub(super) verdict: v1::Verdict,
-    /// The new cohort's counts, if the verdict rests on a comparison of requests.
-    pub(super) counts: Option<Ratio>,
+    /// Set if the verdict rests on a comparison of requests.
+    pub(super) counts: Option<SignalCounts>,
+}
+
+/// What one signal has counted for the new cohort.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SignalCounts {
+    /// Its number among the signals of a probation.
+    pub(super) signal: usize,
+    pub(super) new: Ratio,
 }
 
 impl Probation {
@@ -50,19 +58,23 @@ impl Probation {
         if assessment.verdict.outcome() != VerdictOutcome::Worse {
             return Self { has_other_culprit: self.has_other_culprit, ..Self::default() };
         }
-        let counts = assessment.counts.unwrap_or_default();
+        let counts = assessment.counts;
         let credit = self.credit_after(counts);
         let has_other_culprit = self.has_other_culprit || credit >= RECOVERY_REQUESTS;
         Self { worse_periods: self.worse_periods + 1, counts, credit, has_other_culprit }
     }
 
     /// Returns the credit once the new cohort's counts have grown to `counts`.
-    fn credit_after(self, counts: Ratio) -> f64 {
-        let bad = counts.failures - self.counts.failures;
-        let good = counts.count - self.counts.count - bad;
+    fn credit_after(self, counts: Option<SignalCounts>) -> f64 {
         // Only counts that go on from earlier ones tell which requests are new. The first "worse" has no earlier ones, a
-        // crash has none at all, and those of another signal may be lower.
-        let is_continued = self.counts.count > 0.0 && bad >= 0.0 && good >= 0.0;
+        // crash has none at all, and each signal counts other requests.
+        let Some((before, after)) = self.counts.zip(counts).filter(|(before, after)| before.signal == after.signal)
+        else {
+            return 0.0;
+        };
+        let bad = after.new.failures - before.new.failures;
+        let good = after.new.count - before.new.count - bad;
+        let is_continued = bad >= 0.0 && good >= 0.0;
         if is_continued { (self.credit + good - BAD_REQUEST_WEIGHT * bad).max(0.0) } else { 0.0 }
     }
 
@@ -81,17 +93,20 @@ impl Probation {
 mod tests {
     use super::*;
 
-    fn worse(counts: Option<(f64, f64)>) -> Assessment {
+    fn worse(counts: Option<(usize, f64, f64)>) -> Assessment {
         let verdict = v1::Verdict { outcome: VerdictOutcome::Worse.into(), ..Default::default() };
-        Assessment { verdict, counts: counts.map(|(count, failures)| Ratio { count, failures }) }
+        let counts = counts.map(|(signal, count, failures)| SignalCounts { signal, new: Ratio { count, failures } });
+        Assessment { verdict, counts }
     }
 
     #[test]
-    fn a_crash_or_another_signal_after_failed_requests_is_no_recovery() {
-        let failing = Probation::default().after_period(&worse(Some((30.0, 30.0))));
-        for (what, next) in [("a crash", None), ("fewer slow requests", Some((32.0, 16.0)))] {
+    fn a_crash_or_another_signal_after_bad_requests_is_no_recovery() {
+        let failing = Probation::default().after_period(&worse(Some((1, 30.0, 30.0))));
+        for (what, next) in
+            [("a crash", None), ("fewer requests", Some((3, 32.0, 16.0))), ("more requests", Some((0, 46.0, 30.0)))]
+        {
             assert!(!failing.after_period(&worse(next)).has_other_culprit, "{what}");
         }
-        assert!(failing.after_period(&worse(Some((40.0, 30.0)))).has_other_culprit, "ten good requests");
+        assert!(failing.after_period(&worse(Some((1, 40.0, 30.0)))).has_other_culprit, "ten good requests");
     }
 }

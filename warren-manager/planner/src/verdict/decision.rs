@@ -53,6 +53,12 @@ impl SignalVerdict {
     pub(super) fn rejected_requests(compared: Compared) -> Self {
         Self::new(compared, VerdictReason::RequestFailures, "requests", "were rejected")
     }
+
+    /// The lowest decides.
+    fn rank(&self) -> Reverse<(Conclusion, bool)> {
+        let has_operations = self.compared.new.count > 0.0;
+        Reverse((self.compared.conclusion, has_operations))
+    }
 }
 
 /// Returns the verdict on a deployment. `containers` are those of its service, including the ended ones. `accepted` are
@@ -147,11 +153,13 @@ pub(super) fn outright_failures(
 
 /// Sorts signals by the importance of their conclusions. Of equal ones, those that have had operations come first, and
 /// otherwise the order is kept.
-pub(super) fn put_decisive_first(signals: &mut [SignalVerdict]) {
-    signals.sort_by_key(|signal| {
-        let has_operations = signal.compared.new.count > 0.0;
-        Reverse((signal.compared.conclusion, has_operations))
-    });
+fn put_decisive_first(signals: &mut [SignalVerdict]) {
+    signals.sort_by_key(SignalVerdict::rank);
+}
+
+/// Returns the index of the signal that [`put_decisive_first`] would put first.
+pub(super) fn decisive(signals: &[SignalVerdict]) -> usize {
+    (0..signals.len()).min_by_key(|index| signals[*index].rank()).unwrap_or_default()
 }
 
 /// Converts a percentage to a share from 0 to 1.

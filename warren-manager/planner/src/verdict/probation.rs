@@ -15,9 +15,9 @@ use warren_spec::Stack;
 
 use super::{
     attribution::{MAX_ONSET_DELAY, timestamp},
-    confirmation::Assessment,
+    confirmation::{Assessment, SignalCounts},
     crashes,
-    decision::{SignalVerdict, outright_failures, put_decisive_first, share_of_percent},
+    decision::{SignalVerdict, decisive, outright_failures, share_of_percent},
     evidence::Evidence,
     wording::{UNREADABLE_RESULTS, inconclusive},
 };
@@ -41,14 +41,13 @@ pub(super) fn assess(evidence: &Evidence, containers: &[&Container], threshold_p
     for traffic in [forwarded, served] {
         signals.extend(traffic.rejections.conclude_on_probation(threshold).map(SignalVerdict::rejected_requests));
     }
-    put_decisive_first(&mut signals);
-
-    let SignalVerdict { compared, mut verdict } = signals.swap_remove(0);
+    let signal = decisive(&signals);
+    let SignalVerdict { compared, mut verdict } = signals.swap_remove(signal);
     // A few readable requests can show a fault, but cannot vouch for all the others.
     if verdict.outcome() != VerdictOutcome::Worse && evidence.are_results_unreadable() {
         verdict = inconclusive(UNREADABLE_RESULTS.to_owned());
     }
-    Assessment { verdict, counts: Some(compared.new) }
+    Assessment { verdict, counts: Some(SignalCounts { signal, new: compared.new }) }
 }
 
 /// Whether a service's complaint is due to something else than its revision.
