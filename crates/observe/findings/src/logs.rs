@@ -3,20 +3,23 @@
 //! Lines that differ only in their numbers and ids have the same *pattern*, and count together. A pattern is *telling* if
 //! one of these holds:
 //!
-//! - It is an error that did not occur before the onset.
+//! - It is an error or a warning that is new: it first came with the onset, or just before it.
 //! - Its rate has risen.
 //! - It is an error that is back after a pause, as from an earlier outage.
 //!
-//! Errors that go on come first. Lines never decide which service is blamed.
+//! Errors that go on come first. An access log's lines of success are never shown, and the frames of a stack trace only if
+//! no error is. Lines never decide which service is blamed.
 
+mod kind;
 mod sample;
 mod witnesses;
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
 pub use warren_masking::Mask;
-use warren_measurements::limits::SEVERAL;
+use warren_measurements::limits::{COINCIDENT, SEVERAL};
 
+use self::kind::{LineKind, server_error};
 pub use self::{sample::LogSample, witnesses::read_witnesses};
 
 /// The time within which [`frequent`] assumes an onset. A chronic fault has none, and its lines are counted per minute.
@@ -41,32 +44,14 @@ const CEASED: Duration = Duration::from_secs(15);
 /// The number of lines of one service that are shown. An error often comes with one or two more.
 const SHOWN: usize = 3;
 
-/// Parts of the words with which programs report errors.
-const ERROR_WORDS: [&str; 15] = [
-    "error",
-    "fatal",
-    "panic",
-    "exception",
-    "fail",
-    "refused",
-    "denied",
-    "timeout",
-    "timed out",
-    "exhausted",
-    "too many",
-    "cannot",
-    "could not",
-    "unavailable",
-    "no space",
-];
-
 /// Lines that differ only in their numbers and ids.
 #[derive(Debug)]
 pub struct FrequentLine<'a> {
     /// The latest of them.
     pub text: &'a str,
-    /// How many were written since the onset.
+    /// How many were written since the onset; of a new one, all.
     pub count: usize,
+    kind: LineKind,
     /// How many were written before it.
     earlier: usize,
     /// The time from the last earlier one to the onset.
@@ -86,32 +71,48 @@ pub fn frequent(log: &[(Duration, String)]) -> Vec<FrequentLine<'_>> {
 pub fn frequent_since(log: &[(Duration, String)], onset: Duration) -> Vec<FrequentLine<'_>> {
     let mut by_pattern = HashMap::new();
     for (age, text) in log.iter().filter(|(_, text)| text.contains(char::is_alphabetic)) {
-        let first = FrequentLine { text, count: 0, earlier: 0, pause: Duration::MAX, first_age: *age, last_age: *age };
-        by_pattern.entry(pattern(text)).or_insert(first).add(*age, text, onset);
+        let line = by_pattern.entry(pattern(text)).or_insert_with(|| FrequentLine::new(*age, text));
+        line.add(*age, text, onset);
     }
     let earlier_span = log.iter().map(|(age, _)| age.saturating_sub(onset)).max().unwrap_or_default();
     let mut lines = Vec::from_iter(by_pattern.into_values());
-    lines.retain(|line| line.is_telling(onset, earlier_span));
-    lines.sort_by_cached_key(|line| {
+    lines.iter_mut().for_each(|line| line.include_forerunners(onset, earlier_span));
+    lines.retain(|line| line.kind != LineKind::GoodRequest && line.is_telling(onset, earlier_span));
+    if lines.iter().any(|line| line.kind == LineKind::Error) {
+        lines.retain(|line| line.kind != LineKind::Frame);
+    }
+    lines.sort_by_key(|line| {
+        let says_why = matches!(line.kind, LineKind::Error | LineKind::Warning);
         // Of two faults in a row, the second matters.
         let has_ceased = line.last_age > CEASED;
-        // The frames of a stack trace are indented.
-        let is_frame = line.text.starts_with(char::is_whitespace);
-        // An access log only repeats that requests fail.
-        let is_access = server_error(line.text).is_some();
-        (is_frame, has_ceased, !is_error(line.text), is_access, Reverse(line.count), line.first_age)
+        (!says_why, has_ceased, line.kind, Reverse(line.count), line.first_age)
     });
     lines.truncate(SHOWN);
     lines
 }
 
 impl<'a> FrequentLine<'a> {
+    fn new(age: Duration, text: &'a str) -> Self {
+        let kind = LineKind::of(text);
+        Self { text, count: 0, kind, earlier: 0, pause: Duration::MAX, first_age: age, last_age: age }
+    }
+
+    /// Counts an alarm that first came just before the onset as new. A server warns when its last worker is taken, and the
+    /// requests that wait from then on count as failed only seconds later.
+    fn include_forerunners(&mut self, since_onset: Duration, before_onset: Duration) {
+        let lead = Duration::from_secs(COINCIDENT.into());
+        let was_absent_before = before_onset >= lead + MIN_EARLIER && self.first_age <= since_onset + lead;
+        if self.kind.is_alarming() && was_absent_before {
+            self.count += std::mem::take(&mut self.earlier);
+        }
+    }
+
     /// `since_onset` and `before_onset` are the times that the log covers on either side.
     fn is_telling(&self, since_onset: Duration, before_onset: Duration) -> bool {
         let has_past = before_onset >= MIN_EARLIER;
         // A new container may write an error once when it starts.
-        let is_new_error = self.earlier == 0 && is_error(self.text) && (has_past || self.count > 1);
-        if is_new_error {
+        let is_new_alarm = self.earlier == 0 && self.kind.is_alarming() && (has_past || self.count > 1);
+        if is_new_alarm {
             return true;
         }
         if self.count < MIN_COUNT || !has_past {
@@ -120,7 +121,7 @@ impl<'a> FrequentLine<'a> {
 
         let rate = self.count as f64 / since_onset.as_secs_f64();
         let has_risen = rate * before_onset.as_secs_f64() > RISE * self.earlier as f64;
-        let is_back = is_error(self.text) && self.pause >= MIN_EARLIER && rate * self.pause.as_secs_f64() > MISSING;
+        let is_back = self.kind.is_alarming() && self.pause >= MIN_EARLIER && rate * self.pause.as_secs_f64() > MISSING;
         has_risen || is_back
     }
 
@@ -147,17 +148,6 @@ fn pattern(text: &str) -> Vec<&str> {
         .filter(|word| !word.is_empty() && !word.contains(|character: char| character.is_ascii_digit()))
         .chain(server_error(text))
         .collect()
-}
-
-/// Returns the status in a line of an access log, if it is that of an error.
-fn server_error(text: &str) -> Option<&str> {
-    let is_status = |word: &&str| word.len() == 3 && word.parse::<u16>().is_ok();
-    text.split(' ').find(is_status).filter(|status| matches!(*status, "500" | "502" | "503" | "504"))
-}
-
-fn is_error(text: &str) -> bool {
-    let lower = text.to_lowercase();
-    server_error(text).is_some() || ERROR_WORDS.iter().any(|word| lower.contains(word))
 }
 
 #[cfg(test)]
@@ -189,5 +179,18 @@ mod tests {
 
         log.retain(|(_, text)| text.ends_with("200"));
         assert!(frequent(&log).is_empty());
+    }
+
+    #[test]
+    fn a_single_warning_before_the_onset_is_shown_but_no_frame_and_no_good_request() {
+        let line = |age, text: &str| (Duration::from_secs(age), text.to_owned());
+        let mut log = vec![line(140, "ready"), line(32, "WARNING: server reached pm.max_children setting (5)")];
+        for age in 0..20 {
+            let texts =
+                ["\"GET /health HTTP/1.1\" 200 2", "Uncaught Exception: no rates", "#6 /srv/error.php(3): main()"];
+            log.extend(texts.map(|text| line(age, text)));
+        }
+        let found = Vec::from_iter(frequent_since(&log, Duration::from_secs(20)).iter().map(|line| line.text));
+        assert_eq!(found, ["Uncaught Exception: no rates", "WARNING: server reached pm.max_children setting (5)"]);
     }
 }
