@@ -152,6 +152,7 @@ impl<'a> Examiner<'a> {
         evidence.findings.retain(|name, _| is_visible(name));
         evidence.inherited.retain(|name, _| is_visible(name));
         evidence.running.retain(|name| is_visible(name));
+        evidence.ready_since.retain(|name, _| is_visible(name));
         serde_json::to_string(&evidence).unwrap_or_default()
     }
 
@@ -159,10 +160,19 @@ impl<'a> Examiner<'a> {
         Evidence {
             findings: self.facts.clone(),
             running: self.running.clone(),
+            ready_since: self.running.iter().filter_map(|name| Some((name.clone(), self.ready_since(name)?))).collect(),
             window: self.window.map(|window| window.as_secs() as u32),
             has_stacks: true,
             ..measured
         }
+    }
+
+    /// See [`Evidence::ready_since`].
+    fn ready_since(&self, service: &str) -> Option<i64> {
+        let (stack, name) = Stack::split(service);
+        let containers = self.state.containers_of(&self.state.service_named(&stack, name)?.id);
+        let serving = containers.filter(|container| container.is_live() && container.status.serves());
+        serving.map(|container| container.status.serves_since().to_proto().seconds).min()
     }
 
     /// Returns a service's findings, without those that only show that it has waited for a peer to wake.

@@ -34,6 +34,9 @@ pub struct Evidence<'a> {
     pub findings: BTreeMap<String, Vec<v1::Finding>>,
     /// The services that are expected to run, and whose nodes report.
     pub running: BTreeSet<String>,
+    /// For those of them that have a ready container: the Unix time since which the oldest has been ready.
+    #[serde(default)]
+    pub ready_since: BTreeMap<String, i64>,
     /// For the services that were in trouble under an earlier leader: the Unix times from the onset until this one has
     /// had reports. An onset within them is that one.
     #[serde(default)]

@@ -197,7 +197,7 @@ impl ServiceSignals {
         let is_negligible = measure.is_of_waiting() && increase.amount < MIN_WAIT;
         // The pressure on CPUs is the sum of throttling and preemption.
         let is_counted_elsewhere = measure == Measure::Pressure && subject == "cpu";
-        if is_negligible || is_counted_elsewhere {
+        if is_negligible || is_counted_elsewhere || topic.is_of_nameless_address() {
             return;
         }
         let Some(track) = self.track(measure, subject, at) else { return };

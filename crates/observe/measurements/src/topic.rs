@@ -152,6 +152,12 @@ impl Topic {
         Self { signal, subject, fault: fault.unwrap_or_default().to_owned() }
     }
 
+    /// Whether it is about look-ups of addresses that have no name. Servers look up their clients, and expect that.
+    #[must_use]
+    pub fn is_of_nameless_address(&self) -> bool {
+        self.signal == Signal::NameFailures && self.fault == NXDOMAIN && self.subject.rsplit('.').next() == Some("arpa")
+    }
+
     /// The duration in seconds above which an operation is slow. A lost SYN delays a connection by 1 s.
     #[must_use]
     pub fn slow_from(&self) -> f64 {

@@ -8,15 +8,16 @@
 //!
 //! Apart from that, the trouble may be that of one replica.
 
-use warren_measurements::limits::SEVERAL;
+use warren_measurements::limits::{COINCIDENT, MOST, SEVERAL, UNUSUAL_FACTOR};
 use warren_proto::v1::FindingKind as Kind;
+use warren_spec::Stack;
 
 use super::{
     harm::Harm,
     view::{Service, View},
 };
 use crate::{
-    clock::STEP,
+    clock::{STEP, Seconds},
     rules,
     signals::{Counts, Measure, Track},
     text::{number, percent},
@@ -42,6 +43,9 @@ const OUTLIER: f32 = 5.0;
 /// The number of bad operations that the other replicas would have had, if they were as bad. Chance leaves out 5 of 5 once
 /// in 150 times.
 const MIN_CHANCES: f32 = 5.0;
+
+/// The most services through which requests are traced back: two proxies, and their client.
+const MAX_HOPS: usize = 3;
 
 /// The requests of one container.
 #[derive(Clone, Copy)]
@@ -69,11 +73,17 @@ struct Bottleneck<'a> {
 /// Returns the one replica that is much worse than the others.
 pub(super) fn replica(service: Service<'_>, harm: Harm) -> Option<Replica<'_>> {
     let do_requests_fail = harm.failed > 0.0;
+    // A proxy that avoids the service for a while delays the onset, and leaves few requests after it.
+    let since_first_failure = || replica_since(service, first_failure(service, harm.onset)?, do_requests_fail);
+    replica_since(service, harm.onset + 1, do_requests_fail).or_else(|| do_requests_fail.then(since_first_failure)?)
+}
+
+fn replica_since(service: Service<'_>, from: Seconds, do_requests_fail: bool) -> Option<Replica<'_>> {
     let badness = |replica: &Replica<'_>| {
         if do_requests_fail { replica.counts.failed_share() } else { replica.counts.mean() }
     };
     let all = service.signals.all(Measure::Replica);
-    let mut replicas = Vec::from_iter(all.map(|(name, track)| Replica { name, counts: track.since(harm.onset + 1) }));
+    let mut replicas = Vec::from_iter(all.map(|(name, track)| Replica { name, counts: track.since(from) }));
     replicas.retain(|replica| replica.counts.begun() > 0.0);
     replicas.sort_by(|left, right| badness(left).total_cmp(&badness(right)));
     let worst = replicas.pop()?;
@@ -83,6 +93,13 @@ pub(super) fn replica(service: Service<'_>, harm: Harm) -> Option<Replica<'_>> {
     let others: Counts = replicas.iter().map(|replica| replica.counts).sum();
     let chances = if do_requests_fail { others.all * worst.counts.failed_share() } else { others.begun() };
     (is_outlier && chances >= MIN_CHANCES && worst.counts.begun() >= SEVERAL as f32).then_some(worst)
+}
+
+/// Returns when one of its replicas first failed, if that was shortly before an onset.
+fn first_failure(service: Service<'_>, onset: Seconds) -> Option<Seconds> {
+    let lead = onset.saturating_sub(COINCIDENT)..=onset;
+    let steps = service.signals.all(Measure::Replica).flat_map(|(_, track)| track.steps(lead.clone()));
+    steps.filter(|(_, counts)| counts.failed > 0.0).map(|(at, _)| at).min()
 }
 
 /// Says what else has happened to it since the onset.
@@ -122,6 +139,17 @@ pub(super) fn unreadable_peers(service: Service<'_>, harm: Harm) -> impl Iterato
     calls.map(|(subject, _)| subject)
 }
 
+/// Whether a service's calls to a peer differ from the usual ones in what shows even under TLS: their number, their time,
+/// or that they get no response. Without a past, they may.
+pub(super) fn have_calls_changed(view: View<'_>, service: Service<'_>, peer: &str, harm: Harm) -> bool {
+    let Some(calls) = service.signals.get(Measure::Calls, peer) else { return false };
+    let Some(usual) = view.usual(calls) else { return true };
+    let counts = calls.since(harm.from);
+    let is_alike = |now: f32, usual: f32| (usual / UNUSUAL_FACTOR..=usual * UNUSUAL_FACTOR).contains(&now);
+    let rate = counts.all / view.seconds_since(harm.from);
+    counts.failed > 0.0 || !is_alike(rate, usual.rate) || !is_alike(counts.mean(), usual.mean)
+}
+
 /// Returns how many of these calls a service makes for each of its requests, if that has surged.
 pub(super) fn surge_of_calls(
     view: View<'_>,
@@ -149,12 +177,37 @@ fn added_work(view: View<'_>, service: Service<'_>, harm: Harm) -> Option<String
     let rate = served.since(harm.from).all / view.seconds_since(harm.from);
     let usual = view.usual(served)?.rate;
     if rate > SURGE * usual.max(1.0) {
-        return Some(format!("gets {} requests a second, usually {}", number(rate), number(usual)));
+        let source = source_of_requests(view, service, harm).map(|source| view.display(service.name, source.name));
+        let from = source.map(|source| format!(", most from {source}")).unwrap_or_default();
+        return Some(format!("gets {} requests a second, usually {}{from}", number(rate), number(usual)));
     }
     service.signals.all(Measure::Calls).find_map(|(peer, calls)| {
         let CallsPerRequest { current, usual } = surge_of_calls(view, service, calls, harm)?;
         Some(format!("makes {} requests to {peer} for each of its own, usually {}", number(current), number(usual)))
     })
+}
+
+/// Returns the service at which most requests to this one begin, through any that only pass them on. `None` if they come
+/// from outside, or from no single service.
+fn source_of_requests<'a>(view: View<'a>, service: Service<'a>, harm: Harm) -> Option<Service<'a>> {
+    let served = |server: Service<'_>| server.signals.get(Measure::Served, "").map(|track| track.since(harm.from).all);
+    let most = MOST * served(service)?;
+    let sends_most = |client: Service<'a>, server: Service<'a>| {
+        let mut busy = client.signals.all(Measure::Calls).filter(|(_, calls)| calls.since(harm.from).all >= most);
+        busy.any(|(subject, _)| view.peer(client, subject).is_some_and(|peer| peer.name == server.name))
+    };
+
+    let mut server = service;
+    for _ in 0..MAX_HOPS {
+        let client = view.services().find(|client| sends_most(*client, server))?;
+        // Readers of a stack see who calls it, but not who calls those.
+        let is_foreign = Stack::split(client.name).0 != Stack::split(service.name).0;
+        if is_foreign || served(client).is_none_or(|count| count < most) {
+            return Some(client);
+        }
+        server = client;
+    }
+    None
 }
 
 /// Finds the resource at which it spends most of the added time.
@@ -168,21 +221,26 @@ fn bottleneck<'a>(view: View<'_>, service: Service<'a>, harm: Harm) -> Option<Bo
     // Each of these may lead to those after it, which must therefore be much larger.
     for measure in [Measure::Throttled, Measure::Pressure, Measure::Cpu, Measure::Preempted] {
         // Waits behind its own threads come from its own use of CPUs.
-        for (subject, track) in service.signals.all(measure).filter(|(subject, _)| *subject != service.name) {
+        let tracks = service.signals.all(measure).filter(|(subject, _)| *subject != service.name);
+        let candidates = tracks.map(|(subject, track)| {
             let load = track.since(harm.from).seconds / elapsed;
-            let usual_load = view.usual(track).map(|usual| usual.load);
-            let added = load - usual_load.unwrap_or_default();
-            let has_doubled = added > load / 2.0;
-            if added > least && has_doubled {
-                least = OVERRULING * added;
-                worst = Some(Bottleneck { measure, subject, load, usual_load });
-            }
+            Bottleneck { measure, subject, load, usual_load: view.usual(track).map(|usual| usual.load) }
+        });
+        let doubled = candidates.filter(|candidate| candidate.added() > candidate.load / 2.0);
+        let largest = doubled.max_by(|left, right| left.added().total_cmp(&right.added()));
+        if let Some(largest) = largest.filter(|largest| largest.added() > least) {
+            least = OVERRULING * largest.added();
+            worst = Some(largest);
         }
     }
     worst
 }
 
 impl Bottleneck<'_> {
+    fn added(&self) -> f32 {
+        self.load - self.usual_load.unwrap_or_default()
+    }
+
     fn describe(self) -> String {
         let Self { measure, subject, load, usual_load } = self;
         let share = percent(load.into());

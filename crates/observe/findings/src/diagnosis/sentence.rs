@@ -8,7 +8,10 @@
 //!
 //! The services in between are only in `RootCause.chain`.
 
-use warren_measurements::limits::{ALWAYS_SLOW, MOST};
+use warren_measurements::{
+    limits::{ALWAYS_SLOW, LASTING, MOST},
+    topic::REFUSED,
+};
 use warren_proto::v1::{self, CauseKind, FindingKind as Kind};
 
 use super::{
@@ -19,6 +22,7 @@ use super::{
     view::{Service, View},
 };
 use crate::{
+    clock::STEP,
     evidence::Symptom,
     fault::FaultKind,
     judge::Vantage,
@@ -155,9 +159,14 @@ impl Sentence<'_> {
             return ending;
         }
 
-        ending.unreadable_peers = self.unreadable_peers(culprit);
-        if !ending.unreadable_peers.is_empty() {
-            ending.remark = Some(format!("{name}'s calls to {} cannot be read", ending.unreadable_peers.join(" and ")));
+        // The changes and logs of all of them are read. But one whose calls go on as ever is too unlikely to be named.
+        let unreadable = Vec::from_iter(culprit::unreadable_peers(culprit, chain.harm));
+        let changed =
+            unreadable.iter().copied().filter(|peer| culprit::have_calls_changed(view, culprit, peer, chain.harm));
+        let changed = self.peer_names(culprit, changed);
+        ending.unreadable_peers = self.peer_names(culprit, unreadable.into_iter());
+        if !changed.is_empty() {
+            ending.remark = Some(format!("{name}'s calls to {} cannot be read", changed.join(" and ")));
         } else if self.is_long_wait() && culprit::is_idle(view, culprit, chain.harm) {
             ending.remark = Some(format!("{name} is idle meanwhile"));
         }
@@ -177,9 +186,8 @@ impl Sentence<'_> {
         is_slower_than_usual.then(|| (name.to_owned(), format!("{name} takes {}", self.time(served, counts))))
     }
 
-    fn unreadable_peers(&self, culprit: Service<'_>) -> Vec<String> {
-        let subjects = culprit::unreadable_peers(culprit, self.chain.harm).take(MAX_UNREADABLE_PEERS);
-        Vec::from_iter(subjects.map(|subject| match self.view.peer(culprit, subject) {
+    fn peer_names<'s>(&self, client: Service<'_>, subjects: impl Iterator<Item = &'s str>) -> Vec<String> {
+        Vec::from_iter(subjects.take(MAX_UNREADABLE_PEERS).map(|subject| match self.view.peer(client, subject) {
             Some(peer) => self.name(peer.name),
             None => subject.to_owned(),
         }))
@@ -226,16 +234,40 @@ impl Sentence<'_> {
         }
     }
 
-    /// Says what is wrong on the way to a peer: the isolation of stacks, or lost packets.
+    /// Says what is wrong on the way to a peer: the isolation of stacks, lost packets, or a port that it does not have.
     fn obstacle(&self, suspect: Suspect<'_>) -> Option<String> {
         let Edge { client, subject, .. } = suspect.edge;
+        // The findings are in order, so a loss between two nodes comes before the retransmissions that it causes.
         let mut findings = self.view.findings(client, self.chain.harm.from);
         let obstacle = findings.find(|finding| match finding.kind() {
             Kind::NotAllowed => finding.subject == subject,
             Kind::PacketLoss => self.is_peer_sound(suspect),
+            Kind::Retransmits => {
+                finding.subject == subject && self.is_peer_well(suspect) && self.is_peer_sound(suspect)
+            }
             _ => false,
         });
-        obstacle.map(|finding| finding.message.clone())
+        obstacle.map(|finding| finding.message.clone()).or_else(|| self.wrong_port(suspect))
+    }
+
+    /// Says that a peer refuses all connections although it is ready. Then it listens, but not where its client connects.
+    fn wrong_port(&self, suspect: Suspect<'_>) -> Option<String> {
+        let Edge { measure, track, .. } = suspect.edge;
+        let peer = suspect.edge.peer(self.view)?;
+        let outage = suspect.edge.outage(self.view).filter(|outage| outage.lasts(LASTING))?;
+        let is_refused = measure == Measure::Connects && track.failure == REFUSED;
+        let has_got_through = track.since(outage.onset + STEP).has_success();
+        (is_refused && !has_got_through && self.is_peer_well(suspect))
+            .then(|| format!("{} is ready, so the port may be wrong", self.name(peer.name)))
+    }
+
+    /// Whether the peer of a suspect has been ready since before the onset, and has no trouble of its own. Only a leader
+    /// knows that.
+    fn is_peer_well(&self, suspect: Suspect<'_>) -> bool {
+        let Some(peer) = suspect.edge.peer(self.view) else { return false };
+        let onset = self.view.evidence.unix_time(self.chain.harm.onset);
+        let was_ready = self.view.evidence.ready_since.get(peer.name).is_some_and(|since| *since < onset);
+        was_ready && culprit::condition(self.view, peer, self.chain.harm).is_none()
     }
 
     /// Whether the peer of a suspect, as far as it is measured, has answered well what has reached it.

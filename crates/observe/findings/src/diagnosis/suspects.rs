@@ -8,7 +8,7 @@
 //! hang, calls that are rejected, and calls that the client gives up early.
 
 use warren_measurements::limits::{COINCIDENT, MOST, SEVERAL};
-use warren_proto::v1::FindingKind;
+use warren_proto::v1::{Finding, FindingKind};
 
 use super::{
     culprit,
@@ -227,7 +227,10 @@ impl<'a> Edge<'a> {
         }
         let mut findings = view.findings(self.client, view.evidence.now);
         let hung = findings.find(|finding| finding.kind() == FindingKind::HungPeer && finding.subject == self.subject);
-        let Some(hung) = hung.filter(|hung| is_hang_felt(hung, view.symptom(self.client))) else { return false };
+        // A server counts no request that it has not accepted. Then only its clients show that they wait.
+        let symptom = view.symptom(self.client);
+        let is_felt = |hung: &&Finding| is_hang_felt(hung, symptom) || (symptom.is_none() && harm.seconds > 0.0);
+        let Some(hung) = hung.filter(is_felt) else { return false };
 
         // A single call among many that are answered may be a report or a stream.
         let counts = self.track.since(harm.from);

@@ -3,7 +3,7 @@
 //! These events are often too rare for a fault, and still say what is misconfigured: a name that is looked up once a
 //! minute and never found, or a single connection that the isolation of stacks refuses.
 
-use warren_measurements::topic::{NXDOMAIN, REFUSED, Topic};
+use warren_measurements::topic::{REFUSED, Topic};
 use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
 use warren_spec::Stack;
 
@@ -49,8 +49,7 @@ pub(super) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
 fn dns_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     let queries = tallies.total(Signal::Queries).amount;
     tallies.of(Signal::NameFailures).filter_map(move |(topic, failed)| {
-        // Servers look up the names of their clients, and many addresses have none.
-        if topic.fault == NXDOMAIN && topic.subject.rsplit('.').next() == Some("arpa") {
+        if topic.is_of_nameless_address() {
             return None;
         }
         // One look-up makes two queries, for A and AAAA. It does not matter how well other names resolve.

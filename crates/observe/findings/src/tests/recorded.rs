@@ -23,14 +23,23 @@ fn recordings(directory: &Path) -> BTreeMap<String, Evidence<'static>> {
 
 #[test]
 fn each_recorded_fault_gets_its_answer() {
+    check_answers(Path::new(DIRECTORY), "shop/front");
+}
+
+#[test]
+fn each_recorded_fault_of_the_portal_gets_its_answer() {
+    check_answers(&Path::new(DIRECTORY).join("portal"), "portal/front");
+}
+
+fn check_answers(directory: &Path, service: &str) {
     let mut answers = String::new();
-    for (fault, evidence) in recordings(Path::new(DIRECTORY)) {
-        let cause = Diagnosis::new(&evidence, None).cause("shop/front").unwrap_or_default();
+    for (fault, evidence) in recordings(directory) {
+        let cause = Diagnosis::new(&evidence, None).cause(service).unwrap_or_default();
         answers.extend(
             cause::all(&cause).map(|cause| format!("{fault}: {}\n  {}\n", cause.chain.join(" > "), cause.message)),
         );
     }
-    let expected = Path::new(DIRECTORY).join("answers.txt");
+    let expected = directory.join("answers.txt");
     if env::var_os("WARREN_BLESS").is_some() {
         fs::write(&expected, &answers).unwrap();
     }
