@@ -120,6 +120,15 @@ pub(crate) fn request_expire_stream(ctx: TcContext) -> i32 {
     0
 }
 
+/// Returns 1 if no process has accepted a connection yet. The agent runs it on a packet with a cookie.
+#[classifier]
+pub(crate) fn request_is_queued(ctx: TcContext) -> i32 {
+    let Ok(cookie) = ctx.load::<u64>(0) else { return 0 };
+    let Some(socket) = listed(cookie) else { return 0 };
+    let kernels = TcpSocket(socket.address);
+    (kernels.cookie() == cookie && kernels.is_queued()).into()
+}
+
 #[inline(always)]
 fn now() -> u64 {
     // SAFETY: no arguments, no requirements.

@@ -158,6 +158,8 @@ pub struct SocketOffsets {
     pub write_seq: u32,
     /// `sock.sk_max_ack_backlog`
     pub backlog: u32,
+    /// `sock.sk_socket`: null until a process accepts the connection.
+    pub owner: u32,
 }
 
 super::shared!(Destination, Traffic, Peer, ResolvedKey, Edge, Totals, Connection, SocketOffsets);

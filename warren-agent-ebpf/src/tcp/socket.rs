@@ -3,7 +3,9 @@
 use core::ptr::read_volatile;
 
 use aya_ebpf::{
-    bindings::{BPF_TCP_CLOSING, BPF_TCP_FIN_WAIT1, BPF_TCP_FIN_WAIT2, BPF_TCP_LAST_ACK, bpf_sock},
+    bindings::{
+        BPF_TCP_CLOSING, BPF_TCP_ESTABLISHED, BPF_TCP_FIN_WAIT1, BPF_TCP_FIN_WAIT2, BPF_TCP_LAST_ACK, bpf_sock,
+    },
     helpers::generated::{bpf_get_socket_cookie, bpf_skc_to_tcp_sock},
     programs::SockOpsContext,
 };
@@ -91,6 +93,13 @@ impl TcpSocket {
     #[inline(always)]
     pub(crate) fn was_accepted(self) -> bool {
         self.field::<u32>(&TCP_OFFSETS.backlog) != 0
+    }
+
+    /// Whether it waits in its listener's queue. A socket that its process has closed has no owner either, but is in
+    /// another state.
+    #[inline(always)]
+    pub(crate) fn is_queued(self) -> bool {
+        self.state() == BPF_TCP_ESTABLISHED && self.field::<u64>(&TCP_OFFSETS.owner) == 0
     }
 
     /// Returns the id of the cgroup in which the socket was created; 0 if unknown. Before Linux 5.15, the field is no

@@ -25,14 +25,18 @@ impl Invoker {
 
     /// Runs it once. There are always two arguments, because a packet is at least as long as an Ethernet header.
     pub(super) fn run(&self, arguments: [u64; 2]) -> Result<(), Error> {
+        self.ask(arguments).map(drop)
+    }
+
+    /// Like [`Self::run`], and returns whether it has answered with anything but 0.
+    pub(super) fn ask(&self, arguments: [u64; 2]) -> Result<bool, Error> {
         let packet = arguments.map(u64::to_ne_bytes);
         let options = TestRunOptions { data_in: Some(packet.as_flattened()), ..TestRunOptions::default() };
         match self.program.test_run(options) {
             // Older kernels report a pending signal after the program has run.
-            Err(ProgramError::SyscallError(error)) if error.io_error.kind() == ErrorKind::Interrupted => Ok(()),
-            result => {
-                result.map(drop).map_err(|source| Error::Program { program: self.name, source: Box::new(source) })
-            }
+            Err(ProgramError::SyscallError(error)) if error.io_error.kind() == ErrorKind::Interrupted => Ok(false),
+            Err(source) => Err(Error::Program { program: self.name, source: Box::new(source) }),
+            Ok(result) => Ok(result.return_value != 0),
         }
     }
 }

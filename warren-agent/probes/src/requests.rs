@@ -1,6 +1,7 @@
 //! Requests on TCP connections: exports what the programs have counted; see ADR 52.
 
 mod overdue;
+mod queues;
 mod served;
 mod tally;
 
@@ -34,6 +35,8 @@ use super::{
 /// The programs that count a request as unanswered.
 const EXPIRE: &str = "request_expire";
 const EXPIRE_STREAM: &str = "request_expire_stream";
+/// The program that says whether a connection waits to be accepted.
+const IS_QUEUED: &str = "request_is_queued";
 
 pub(super) const PROBE: Probe = Probe {
     parts: &[Part {
@@ -52,6 +55,7 @@ pub(super) const PROBE: Probe = Probe {
     // These are attached last, so that no socket is listed while only one of its directions is seen.
     programs: &[
         Program { name: "request_sockets", hook: Hook::SockOps },
+        Program { name: IS_QUEUED, hook: Hook::Classifier },
         Program { name: EXPIRE, hook: Hook::Classifier },
     ],
     // The probe of connections names the peers.
@@ -180,6 +184,7 @@ fn served_series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Resu
             by_group.entry(group).or_default().push(edge);
         }
     }
+    queues::export(maps, groups, by_group.keys().copied(), series);
     for (group, edges) in by_group {
         let mut sum = RequestTally::NONE;
         edges.iter().for_each(|edge| sum.merge(&requests.of_edge(edge)));

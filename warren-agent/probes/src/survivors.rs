@@ -127,7 +127,10 @@ mod tests {
     fn if_one_direction_of_http2_is_refused_both_are_substituted() {
         let (mut programs, failures) = outcome(&["request_ingress"], &[]).expect("the required probe runs");
         programs.retain(|name| !name.starts_with("on_"));
-        assert_eq!(programs, ["turns_egress", "turns_ingress", "request_sockets", "request_expire"]);
+        assert_eq!(
+            programs,
+            ["turns_egress", "turns_ingress", "request_sockets", "request_is_queued", "request_expire"]
+        );
         assert_eq!(failures, ["http2"]);
     }
 

@@ -81,6 +81,7 @@ fn offsets(btf: &Btf) -> Result<SocketOffsets, Error> {
         snd_una: btf.offset("tcp_sock", "snd_una")?,
         write_seq: btf.offset("tcp_sock", "write_seq")?,
         backlog: btf.offset("sock", "sk_max_ack_backlog")?,
+        owner: btf.offset("sock", "sk_socket")?,
     })
 }
 

@@ -51,6 +51,9 @@ const NEAR_LIMIT: f64 = 0.9;
 /// The same for a disk, which healthy machines fill further than other limits.
 const NEARLY_FULL: f64 = 0.95;
 
+/// The seconds from which a wait in a listener's queue is long. A pause for garbage collection is shorter.
+const LONG_ACCEPT_WAIT: f64 = 0.5;
+
 /// The share of a disk or a limit, from 0 to 1, from which operations may fail. File systems refuse writes just before 1.
 pub const FULL: f64 = 0.99;
 
@@ -306,6 +309,7 @@ impl Change {
     fn of_level(signal: Signal, labels: &Labels, level: f64, seconds: f64) -> Option<Self> {
         let high = match signal {
             Signal::DiskUsage => NEARLY_FULL,
+            Signal::AcceptWait => LONG_ACCEPT_WAIT,
             // These two are numbers, not shares.
             Signal::OverdueCalls | Signal::Containers => 1.0,
             _ => NEAR_LIMIT,

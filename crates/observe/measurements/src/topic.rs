@@ -66,6 +66,7 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_container_limit_usage_ratio" => Signal::LimitUsage,
         "warren_container_disk_usage_ratio" => Signal::DiskUsage,
         "warren_container_listen_overflows_total" => Signal::ListenOverflows,
+        "warren_container_accept_wait_seconds" => Signal::AcceptWait,
         "warren_network_pings_total" => Signal::Pings,
         "warren_tcp_requests_overdue" => Signal::OverdueCalls,
         "warren_workload_containers" => Signal::Containers,

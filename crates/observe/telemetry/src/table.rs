@@ -213,6 +213,7 @@ metrics! {
     warren_tcp_requests_overdue Gauge Agent "{request}" ["node" "stack" "service" "peer" "protocol"] &[]; "Requests that count as unanswered, and gRPC calls without a response for 10 s, whose clients still wait"
     warren_tcp_request_duration_seconds Histogram Agent "s" ["node" "stack" "service" "peer"] KERNEL_FAST; "Time from sending the last byte of a request to receiving the first of its response, or until an HTTP client cancels it"
     warren_container_requests_total Counter Agent "{request}" ["node" "stack" "service" "protocol" "result"] &[]; "Requests that containers received from any client, with the protocols and results of `warren_tcp_requests_total`"
+    warren_container_accept_wait_seconds Gauge Agent "s" ["node" "stack" "service"] &[]; "Time for which the oldest connection in the queues of a service's listeners has waited to be accepted, of those whose clients have not given up; 0 below 100 ms"
     warren_container_requests_rejected_total Counter Agent "{request}" ["node" "stack" "service" "protocol"] &[]; "Received requests that containers rejected, as in `warren_tcp_requests_rejected_total`"
     warren_container_request_duration_seconds Histogram Agent "s" ["node" "stack" "service"] KERNEL_FAST; "Time from receiving the last byte of a request to sending the first of its response, or until an HTTP client cancels it"
     // Ingress

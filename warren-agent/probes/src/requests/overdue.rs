@@ -17,7 +17,7 @@ use warren_agent_ebpf::{
 };
 use warren_measurements::Distribution;
 
-use super::{EXPIRE, EXPIRE_STREAM, RequestMaps};
+use super::{EXPIRE, EXPIRE_STREAM, RequestMaps, queues};
 use crate::{Error, Maps, describe, invoke::Invoker, monotonic_now, tcp::Overdue};
 
 /// Time after which a request is unanswered, unless such waits are usual on its edge.
@@ -91,7 +91,11 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
         }
     }
     remove_ended(&mut requests, &sessions);
-    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = overdue;
+
+    let accept_waits = queues::longest_waits(maps, &sockets, now)?;
+    let mut exported = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
+    exported.overdue = overdue;
+    exported.accept_waits = accept_waits;
     Ok(sockets.len() + streams.len())
 }
 

@@ -47,6 +47,8 @@ pub(crate) struct Exported {
     next_sample: Option<Instant>,
     /// The overdue requests that clients still waited for when all sockets were last listed.
     pub(crate) overdue: HashMap<Edge, Overdue>,
+    /// For how long the oldest connection to each group had waited to be accepted by then.
+    pub(crate) accept_waits: HashMap<u32, Duration>,
 }
 
 impl Exported {

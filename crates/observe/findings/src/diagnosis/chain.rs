@@ -13,7 +13,7 @@
 //! | kind | what shows |
 //! |---|---|
 //! | `Requests`, `Rejections` | a fault of the service's own requests, its *symptom* |
-//! | `Calls` | most of its calls to a peer fail, although its clients notice nothing |
+//! | `Calls` | most of its calls to a peer fail or hang, although its clients notice nothing |
 //! | `Stalled` | a worker has stopped its calls |
 //! | `NoContainer` | it has lost all its containers, so that nothing counts its requests |
 
@@ -24,7 +24,7 @@ use super::{
     culprit,
     harm::Harm,
     silence,
-    suspects::{Edge, Manner, Suspect, edges, suspects},
+    suspects::{Manner, Suspect, edges, suspects},
     view::{Service, View},
 };
 use crate::{
@@ -73,11 +73,15 @@ pub(super) fn chains<'a>(view: View<'a>, service: Service<'a>) -> Vec<Chain<'a>>
     }
 
     for edge in edges(service) {
-        let Some(outage) = edge.outage(view) else { continue };
+        let (manner, outage) = match (edge.outage(view), edge.standstill(view)) {
+            (Some(outage), _) => (Manner::Fails, outage),
+            (None, Some(standstill)) => (Manner::Hangs, standstill),
+            (None, None) => continue,
+        };
         let is_followed = chains.iter().any(|chain| chain.services.get(1).copied() == edge.target(view));
         if !is_followed {
-            let suspect = Suspect::sole(edge, Manner::Fails, outage.onset);
-            follow(view, suspect, Chain::of_outage(view, edge, outage), &mut chains);
+            let suspect = Suspect::sole(edge, manner, outage.onset);
+            follow(view, suspect, Chain::of_outage(view, suspect, outage), &mut chains);
         }
     }
 
@@ -178,14 +182,15 @@ impl<'a> Chain<'a> {
         }
     }
 
-    fn of_outage(view: View<'a>, edge: Edge<'a>, outage: Departure) -> Self {
+    fn of_outage(view: View<'a>, Suspect { edge, manner, .. }: Suspect<'a>, outage: Departure) -> Self {
         // In a new stack, clients wait for their servers. That is an incident only if the calls have worked before.
         let mut calls = edges(edge.client).filter(|other| other.measure == Measure::Calls);
         let has_worked = calls.any(|other| other.track.usual.is_some() && other.target(view) == edge.target(view));
 
         let harm = Harm::none(outage, outage.onset).at(view, edge.track);
         Self {
-            is_incident: has_worked && outage.lasts(LASTING),
+            // A single call that takes long may be a report, for which nobody waits.
+            is_incident: has_worked && outage.lasts(LASTING) && manner != Manner::Hangs,
             ..Self::new(CauseKind::Calls, edge.client, outage, harm)
         }
     }

@@ -31,6 +31,9 @@ pub fn complaints(evidence: &Evidence<'_>, service: &str) -> Vec<Complaint> {
     let mut chains = chains(view, service);
     // A worker is silent during any deployment.
     chains.retain(|chain| chain.is_noticeable && chain.queue.is_none() && view.is_recent(chain.departure.last));
+    // Nor does one call that takes long say anything about it.
+    chains
+        .retain(|chain| chain.symptom.is_some() || chain.suspect.is_none_or(|suspect| suspect.manner != Manner::Hangs));
     chains.iter().filter_map(|chain| complaint(view, service, chain)).collect()
 }
 

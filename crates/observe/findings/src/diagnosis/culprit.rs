@@ -4,7 +4,7 @@
 //!
 //! 1. A finding that breaks a service: OOM kills, a full disk, too many open files, crashes.
 //! 2. The resource at which it spends the added time, and more work than usual.
-//! 3. A full accept queue, which follows from any of these.
+//! 3. Connections that wait in its accept queue, or find it full. That follows from any of these, or from too few workers.
 //!
 //! Apart from that, the trouble may be that of one replica.
 

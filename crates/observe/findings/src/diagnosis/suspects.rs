@@ -7,7 +7,10 @@
 //! Three kinds of trouble leave no failures in the counts of an edge, and are recognised by other signs: calls that
 //! hang, calls that are rejected, and calls that the client gives up early.
 
-use warren_measurements::limits::{COINCIDENT, MOST, SEVERAL};
+use warren_measurements::{
+    limits::{COINCIDENT, MOST, SEVERAL},
+    topic::{MAYBE_UNANSWERED, UNANSWERED},
+};
 use warren_proto::v1::{Finding, FindingKind};
 
 use super::{
@@ -172,6 +175,26 @@ impl<'a> Edge<'a> {
         (should_work && goes_on).then_some(departure)
     }
 
+    /// Returns since when its calls stand still: one is overdue, and none has been answered in a time that usually has
+    /// several. A client that sends one call at a time has too few failures for a fault.
+    pub(super) fn standstill(self, view: View<'a>) -> Option<Departure> {
+        let Track { last, failure, .. } = self.track;
+        let is_last_unanswered = failure == UNANSWERED && self.track.last_success() < Some(*last);
+        if self.measure != Measure::Calls || !is_last_unanswered {
+            return None;
+        }
+        let answered_at = self.track.last_success()?;
+        let missed = view.usual(self.track)?.rate * view.seconds_since(answered_at);
+        let is_awaited = self.overdue(view).is_some_and(|hung| hung.fault != MAYBE_UNANSWERED);
+        (is_awaited && missed >= SEVERAL as f32).then_some(Departure { onset: answered_at, last: view.evidence.now })
+    }
+
+    /// Returns the finding that calls on it are overdue, and still awaited.
+    fn overdue(self, view: View<'a>) -> Option<&'a Finding> {
+        let mut findings = view.findings(self.client, view.evidence.now);
+        findings.find(|finding| finding.kind() == FindingKind::HungPeer && finding.subject == self.subject)
+    }
+
     /// Says for how much of its client's harm it accounts, and in which manner. `None` if it is cleared.
     fn weigh(self, view: View<'a>, harm: Harm) -> Option<Suspect<'a>> {
         let is_older = view.departure(self.track).is_some_and(|departure| departure.onset + COINCIDENT < harm.began);
@@ -225,12 +248,10 @@ impl<'a> Edge<'a> {
         if self.measure != Measure::Calls {
             return false;
         }
-        let mut findings = view.findings(self.client, view.evidence.now);
-        let hung = findings.find(|finding| finding.kind() == FindingKind::HungPeer && finding.subject == self.subject);
         // A server counts no request that it has not accepted. Then only its clients show that they wait.
         let symptom = view.symptom(self.client);
         let is_felt = |hung: &&Finding| is_hang_felt(hung, symptom) || (symptom.is_none() && harm.seconds > 0.0);
-        let Some(hung) = hung.filter(is_felt) else { return false };
+        let Some(hung) = self.overdue(view).filter(is_felt) else { return false };
 
         // A single call among many that are answered may be a report or a stream.
         let counts = self.track.since(harm.from);

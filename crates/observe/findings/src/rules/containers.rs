@@ -8,7 +8,7 @@ use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
 use super::{threshold::Threshold, waiting::throttling};
 use crate::{
     tally::{Tallies, Tally},
-    text::percent,
+    text::{percent, seconds},
 };
 
 /// A kill takes no time, so it counts as ongoing for a minute: the longest time between two of the leader's inquiries.
@@ -27,6 +27,7 @@ pub(super) fn findings(tallies: &Tallies) -> Vec<Finding> {
     findings.extend(near_limits(tallies));
     findings.extend(crashes(tallies).or_else(|| restart_loop(tallies)));
     findings.extend(failed_starts(tallies));
+    findings.extend(accept_wait(tallies));
     findings.extend(accept_queue(tallies));
     findings
 }
@@ -97,6 +98,14 @@ fn full_disks(tallies: &Tallies) -> impl Iterator<Item = Finding> {
             ..finding
         })
     })
+}
+
+fn accept_wait(tallies: &Tallies) -> Option<Finding> {
+    let waited = tallies.total(Signal::AcceptWait);
+    let finding = Threshold::ANY.check(Kind::AcceptQueue, "wait", &waited, waited.out_of)?;
+    let wait = waited.amount / waited.out_of;
+    let message = format!("connections wait {} to be accepted", seconds(wait));
+    Some(Finding { message, amount: wait, ..finding })
 }
 
 fn accept_queue(tallies: &Tallies) -> Option<Finding> {

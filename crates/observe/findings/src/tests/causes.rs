@@ -399,3 +399,16 @@ fn the_most_frequent_fault_of_a_report_is_named_in_any_order() {
         assert!(shop.why().ends_with("connections to db are refused"), "{}", shop.why());
     }
 }
+
+#[test]
+fn a_single_call_that_hangs_is_told_if_no_other_is_answered() {
+    let lost = ("api", "db", "redis", "unanswered", WAIT);
+    let why = |later: &[Calls]| {
+        let shop = Shop::new(2).run(60, &WELL).run_at(1, 2, &[lost]).run(20, later);
+        let hung = v1::Finding { kind: v1::FindingKind::HungPeer.into(), subject: "db".into(), ..Default::default() };
+        let evidence = Evidence { findings: [("api".to_owned(), vec![hung])].into(), ..shop.evidence() };
+        Diagnosis::new(&evidence, None).cause("api").map(|cause| cause.message)
+    };
+    assert_eq!(why(&WELL[..1]).as_deref(), Some("since 00:00:58 UTC, api's requests to db hang"));
+    assert_eq!(why(&WELL), None);
+}

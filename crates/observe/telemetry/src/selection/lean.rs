@@ -10,7 +10,8 @@ use crate::{
 const DNS_DURATION: &str = "warren_dns_query_duration_seconds";
 
 /// Metrics of workloads that no panel or alert needs.
-const OMITTED: [&str; 7] = [
+const OMITTED: [&str; 8] = [
+    "warren_container_accept_wait_seconds",
     "warren_container_disk_usage_ratio",
     "warren_container_limit_usage_ratio",
     "warren_container_ready_duration_seconds",
