@@ -16,7 +16,7 @@ mod tls;
 
 pub use self::payload::Payload;
 use self::payload::Word;
-use crate::abi::requests::{Ending, protocol};
+use crate::abi::requests::{Ending, protocol, reason};
 
 /// A client that leaves sooner than this after its last data has not been let down: it may have cancelled its request,
 /// or said goodbye.
@@ -82,6 +82,8 @@ enum Question {
     Stream,
     /// A message that gets no response.
     Notice,
+    /// The end of a handshake that has failed.
+    Abort,
 }
 
 /// What a server's segment is.
@@ -170,6 +172,10 @@ impl Conversation {
         let is_waiting = !matches!(self.awaits, awaits::FIRST_DATA | awaits::NOTHING);
         match self.question(payload, is_waiting) {
             Question::Notice => return previous,
+            Question::Abort => {
+                self.awaits = awaits::END_OF_STREAM;
+                return Observation { ending: Some(Ending::Denied), took_ns: 0 };
+            }
             Question::Stream => self.awaits = awaits::END_OF_STREAM,
             Question::Blocking => self.awaits = awaits::EVENT,
             // With TLS False Start, a request does not wait for the end of the handshake.
@@ -205,6 +211,23 @@ impl Conversation {
         let observation = self.answer(ending, payload.time_ns());
         self.awaits = next;
         observation
+    }
+
+    /// Returns the index of the [`reason`] for which a request has failed with this data, if that is a known one.
+    ///
+    /// Only an error at the start of a response is read. That is where those of the server's state and of a statement's
+    /// text are.
+    #[inline(always)]
+    pub fn reason(&self, payload: &impl Payload) -> Option<usize> {
+        let head = Word::at(payload, 0);
+        let code = match self.protocol {
+            protocol::TLS => Word(0),
+            protocol::MYSQL => mysql::error_code(head)?,
+            protocol::POSTGRESQL => postgresql::error_code(head, payload)?,
+            protocol::REDIS => redis::error_code(head)?,
+            _ => return None,
+        };
+        reason::find(self.protocol, code.0)
     }
 
     /// Handles data of HTTP/2 where its streams are not followed.

@@ -23,7 +23,7 @@ use aya_ebpf::{
 use warren_agent_ebpf::{
     abi::{
         counter, group,
-        requests::{MAX_SOCKETS, SERVED, Socket, StreamKey, protocol},
+        requests::{Ending, MAX_SOCKETS, SERVED, Socket, StreamKey, protocol},
         tcp::Edge,
     },
     conversation::{Conversation, http2::Side},
@@ -56,6 +56,15 @@ enum Direction {
     Ingress,
 }
 
+/// What is still to be read of a packet. That takes a call of its own, for which the stack must be free.
+#[derive(Clone, Copy)]
+enum Rest {
+    /// It has data of HTTP/2 from this side.
+    Frames(Side),
+    /// It has made a client's request fail.
+    Reason,
+}
+
 /// Follows sockets from the end of their handshake until they are closed.
 #[sock_ops]
 pub(crate) fn request_sockets(ctx: SockOpsContext) -> u32 {
@@ -69,24 +78,20 @@ pub(crate) fn request_sockets(ctx: SockOpsContext) -> u32 {
 
 #[cgroup_skb(egress)]
 pub(crate) fn request_egress(ctx: SkBuffContext) -> i32 {
-    if let Some(http2_sender) = count_sent(ctx.skb.skb) {
-        streams::read_frames(ctx.skb.skb, http2_sender as u64);
-    }
+    read_rest(ctx.skb.skb, count_sent(ctx.skb.skb));
     PROCEED.into()
 }
 
 #[cgroup_skb(ingress)]
 pub(crate) fn request_ingress(ctx: SkBuffContext) -> i32 {
-    if let Some(http2_sender) = count_received(ctx.skb.skb) {
-        streams::read_frames(ctx.skb.skb, http2_sender as u64);
-    }
+    read_rest(ctx.skb.skb, count_received(ctx.skb.skb));
     PROCEED.into()
 }
 
 /// Takes the place of [`request_egress`] on a kernel that refuses the reader of HTTP/2.
 #[cgroup_skb(egress)]
 pub(crate) fn turns_egress(ctx: SkBuffContext) -> i32 {
-    if let Some(http2_sender) = count_sent(ctx.skb.skb) {
+    if let Some(Rest::Frames(http2_sender)) = count_sent(ctx.skb.skb) {
         count_turn(ctx.skb.skb, http2_sender);
     }
     PROCEED.into()
@@ -95,7 +100,7 @@ pub(crate) fn turns_egress(ctx: SkBuffContext) -> i32 {
 /// The same for [`request_ingress`].
 #[cgroup_skb(ingress)]
 pub(crate) fn turns_ingress(ctx: SkBuffContext) -> i32 {
-    if let Some(http2_sender) = count_received(ctx.skb.skb) {
+    if let Some(Rest::Frames(http2_sender)) = count_received(ctx.skb.skb) {
         count_turn(ctx.skb.skb, http2_sender);
     }
     PROCEED.into()
@@ -208,24 +213,32 @@ fn is_reset_by_client(socket: &Socket) -> bool {
     has_received_it == (socket.edge.kind == SERVED)
 }
 
+#[inline(always)]
+fn read_rest(packet: *mut __sk_buff, rest: Option<Rest>) -> i32 {
+    match rest {
+        Some(Rest::Frames(sender)) => streams::read_frames(packet, sender as u64),
+        Some(Rest::Reason) => counts::count_reason(packet),
+        None => 0,
+    }
+}
+
 /// [`passing`] for a packet that is sent.
 ///
 /// Not inlined, so that its stack is free again when the frames of HTTP/2 are read. A chain of calls has 512 bytes.
 #[inline(never)]
-fn count_sent(packet: *mut __sk_buff) -> Option<Side> {
+fn count_sent(packet: *mut __sk_buff) -> Option<Rest> {
     passing(packet, Direction::Egress)
 }
 
 /// The same for a packet that is received.
 #[inline(never)]
-fn count_received(packet: *mut __sk_buff) -> Option<Side> {
+fn count_received(packet: *mut __sk_buff) -> Option<Rest> {
     passing(packet, Direction::Ingress)
 }
 
-/// Passes a packet's data to its socket's [`Conversation`]. Data of HTTP/2 is left to the caller: only for that, it
-/// returns the side that has sent it.
+/// Passes a packet's data to its socket's [`Conversation`], and returns what is left to the caller.
 #[inline(always)]
-fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<Side> {
+fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<Rest> {
     let segment = DataSegment::of(packet)?;
     if is_paused() {
         lost(counter::REQUESTS_RELOAD);
@@ -245,11 +258,14 @@ fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<Side> {
         let observation =
             if is_from_server { conversation.server_sent(&segment) } else { conversation.client_sent(&segment) };
         record(socket, observation);
+        if matches!(observation.ending, Some(Ending::Failed | Ending::Denied)) && socket.edge.kind != SERVED {
+            return Some(Rest::Reason);
+        }
     }
     if socket.conversation.protocol != protocol::HTTP2 {
         return None;
     }
-    Some(if is_from_server { Side::Server } else { Side::Client })
+    Some(Rest::Frames(if is_from_server { Side::Server } else { Side::Client }))
 }
 
 /// Handles data of HTTP/2 without reading it.

@@ -13,8 +13,8 @@ fn is_absent(metric: &str) -> bool {
         // They need other managers, and observe mode.
         "warren_raft_replication_lag_entries" | "warren_dns_forwarded_failures_total" => true,
         "warren_workload_containers" => true,
-        // It begins with the first lost ping.
-        "warren_network_pings_total" => true,
+        // They begin with the first lost ping, and with the first error of a database.
+        "warren_network_pings_total" | "warren_tcp_request_errors_total" => true,
         "warren_container_pressure_seconds_total" => fs::read("/proc/pressure/cpu").is_err(),
         _ => false,
     }

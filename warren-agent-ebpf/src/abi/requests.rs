@@ -2,6 +2,7 @@
 
 mod ending;
 pub mod protocol;
+pub mod reason;
 mod socket;
 
 use warren_histogram::Histogram;

@@ -81,6 +81,11 @@ pub(super) fn reply(head: Word, payload: &impl Payload, is_continued: bool) -> R
 }
 
 #[inline(always)]
+pub(super) fn error_code(head: Word) -> Option<Word> {
+    (head.byte(HEADER_LEN) == ERROR).then_some(head.skip(HEADER_LEN + 1))
+}
+
+#[inline(always)]
 fn packet_len(head: Word) -> u32 {
     HEADER_LEN + (head.little_endian() & 0xff_ffff)
 }

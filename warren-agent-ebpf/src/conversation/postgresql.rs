@@ -59,6 +59,12 @@ pub(super) fn reply(head: Word, payload: &impl Payload, is_continued: bool) -> R
     }
 }
 
+#[inline(always)]
+pub(super) fn error_code(head: Word, payload: &impl Payload) -> Option<Word> {
+    let (offset, first) = after_confirmations(head, payload);
+    if first.byte(0) == b'E' { sqlstate(payload, offset, true) } else { None }
+}
+
 /// Returns the offset and the head of the first message that says more than that a step has succeeded.
 #[inline(always)]
 fn after_confirmations(mut head: Word, payload: &impl Payload) -> (u32, Word) {
@@ -98,18 +104,26 @@ fn end_of(head: Word, offset: u32) -> u32 {
 /// class 23), a transaction that must be repeated (40), their own exception (P0), or a lock with `NOWAIT` (55P03).
 #[inline(always)]
 fn is_expected(payload: &impl Payload, error: u32) -> bool {
-    const BEFORE_CODE: &[u8; 8] = b"VERROR\0C";
+    // One that ends the session is never expected.
+    let Some(code) = sqlstate(payload, error, false) else { return false };
+    code.starts_with(b"23")
+        || code.starts_with(b"40")
+        || code.starts_with(b"P0")
+        || (code.starts_with(b"55P03") && !is_timeout(payload, error))
+}
+
+/// Returns the code of the error at an offset. It follows the severity, which is there in the server's language, and then
+/// in English.
+#[inline(always)]
+fn sqlstate(payload: &impl Payload, error: u32, may_be_fatal: bool) -> Option<Word> {
     for skipped in 0..MAX_SEVERITY_LEN {
         let offset = error.wrapping_add(HEADER_LEN + skipped);
-        if Word::at(payload, offset).starts_with(BEFORE_CODE) {
-            let code = Word::at(payload, offset.wrapping_add(BEFORE_CODE.len() as u32));
-            return code.starts_with(b"23")
-                || code.starts_with(b"40")
-                || code.starts_with(b"P0")
-                || (code.starts_with(b"55P03") && !is_timeout(payload, error));
+        let severity = Word::at(payload, offset);
+        if severity.starts_with(b"VERROR\0C") || (may_be_fatal && severity.starts_with(b"VFATAL\0C")) {
+            return Some(Word::at(payload, offset.wrapping_add(8)));
         }
     }
-    false
+    None
 }
 
 /// `lock_timeout` has the code of `NOWAIT`. But an error's last field names its function, here `ProcessInterrupts`.

@@ -51,6 +51,11 @@ pub(super) fn reply(head: Word, payload: &impl Payload) -> Reply {
     Reply::Response(first_error(head, payload).map_or(Ending::Ok, |offset| ending(payload, offset)))
 }
 
+#[inline(always)]
+pub(super) fn error_code(head: Word) -> Option<Word> {
+    (head.byte(0) == b'-').then_some(head.skip(1))
+}
+
 /// Returns the offset of the first line that begins with a minus, outside of strings. The header of an array is a line
 /// like any other, so this finds the errors within a transaction too.
 #[inline(always)]

@@ -253,3 +253,36 @@ fn a_replicas_acknowledgements_are_no_requests() {
     let ping = Server(b"*1\r\n$4\r\nping\r\n");
     assert_eq!(counted(&[acknowledgement, ping, acknowledgement, Wait(9000), ping]), "redis");
 }
+
+#[test]
+fn a_handshake_that_either_side_aborts_is_denied() {
+    let server_hello = record(22, 90);
+    let expired = [21, 3, 3, 0, 2, 2, 45];
+    let encrypted = [record(20, 1), record(23, 19)].concat();
+    for alert in [&expired[..], &encrypted, &encrypted[6..]] {
+        assert_eq!(counted(&[Client(HELLO), Server(&server_hello), Client(alert), Fin]), "tls Denied");
+    }
+    assert_eq!(counted(&[Client(HELLO), Server(&[21, 3, 1, 0, 2, 2, 70])]), "tls Denied");
+
+    let close_notify = [21, 3, 3, 0, 2, 1, 0];
+    assert_eq!(counted(&[Client(HELLO), Server(&server_hello), Client(&close_notify), Fin]), "tls");
+}
+
+#[test]
+fn errors_are_known_by_their_codes() {
+    let too_many = message(b'E', "SFATAL\0VFATAL\0C53300\0Msorry\0\0");
+    let no_table = [message(b'1', ""), message(b'E', "SFEHLER\0VERROR\0C42P01\0\0")].concat();
+    for (protocol, response, expected) in [
+        (protocol::MYSQL, &[3, 0, 0, 0, 0xff, 0x10, 0x04, b'T'][..], Some("1040")),
+        (protocol::MYSQL, &[3, 0, 0, 0, 0xff, 0x10, 0x05], None),
+        (protocol::POSTGRESQL, &too_many, Some("53300")),
+        (protocol::POSTGRESQL, &no_table, Some("42P01")),
+        (protocol::REDIS, b"-OOM command not allowed", Some("OOM")),
+        (protocol::REDIS, b"-WRONGPASS invalid", Some("WRONGPASS")),
+        (protocol::REDIS, b"-WRONGTYPE Operation", None),
+        (protocol::HTTP, b"-OOM", None),
+    ] {
+        let found = Conversation { protocol, ..Conversation::default() }.reason(&Bytes(response, 0));
+        assert_eq!(found.map(|index| reason::REASONS[index].code), expected);
+    }
+}

@@ -10,6 +10,7 @@ const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const APPLICATION_DATA: u8 = 23;
 const CLIENT_HELLO: u8 = 1;
+const FATAL: u8 = 2;
 
 // Lengths of whole records.
 const HEADER_LEN: u32 = 5;
@@ -46,6 +47,13 @@ fn is_alert(head: Word) -> bool {
     is_record(head, ALERT) || (is_record(head, APPLICATION_DATA) && record_len(head) == ENCRYPTED_ALERT_LEN)
 }
 
+/// Whether a record ends a handshake that has failed. Before the version is agreed on, it may have that of TLS 1.0.
+#[inline(always)]
+fn is_abort(record: Word) -> bool {
+    let is_fatal = record.starts_with(&[ALERT, 3]) && record.byte(HEADER_LEN) == FATAL;
+    is_fatal || (is_record(record, APPLICATION_DATA) && record_len(record) == ENCRYPTED_ALERT_LEN)
+}
+
 #[inline(always)]
 pub(super) fn is_application_data(head: Word) -> bool {
     is_record(head, APPLICATION_DATA)
@@ -61,10 +69,10 @@ pub(super) fn question(conversation: &mut Conversation, head: Word, payload: &im
     if is_client_hello(head) {
         conversation.tls_stage = stage::HELLO;
         Question::Handshake
-    } else if is_alert(head) {
-        Question::Notice
     } else if conversation.tls_stage == stage::HELLO {
         end_of_handshake(conversation, head, payload)
+    } else if is_alert(head) {
+        Question::Notice
     } else if is_record(head, APPLICATION_DATA) {
         // A pipeline is timed from its first command. Otherwise a server that hangs would never be late.
         let is_pipelined = conversation.awaits == awaits::RESPONSE && record_len(head) <= MAX_COMMAND_LEN;
@@ -78,6 +86,12 @@ pub(super) fn question(conversation: &mut Conversation, head: Word, payload: &im
 fn end_of_handshake(conversation: &mut Conversation, head: Word, payload: &impl Payload) -> Question {
     let offset = if is_record(head, CHANGE_CIPHER_SPEC) { CHANGE_CIPHER_SPEC_LEN } else { 0 };
     let record = Word::at(payload, offset);
+    if is_abort(record) {
+        return Question::Abort;
+    }
+    if is_record(record, ALERT) {
+        return Question::Notice;
+    }
     if is_record(record, APPLICATION_DATA) {
         conversation.tls_stage = stage::TICKETS;
         let is_finished = matches!(record_len(record), FINISHED_SHA256_LEN | FINISHED_SHA384_LEN);
@@ -94,6 +108,7 @@ fn end_of_handshake(conversation: &mut Conversation, head: Word, payload: &impl 
 pub(super) fn reply(conversation: &mut Conversation, head: Word, payload: &impl Payload) -> Reply {
     let is_handshake = is_record(head, HANDSHAKE) || is_record(head, CHANGE_CIPHER_SPEC);
     let is_interim = match conversation.tls_stage {
+        stage::HELLO if is_abort(head) => return Reply::Response(Ending::Failed),
         stage::HELLO => false,
         _ if is_handshake || is_alert(head) => true,
         stage::TICKETS => may_be_tickets(conversation, head, payload),

@@ -17,7 +17,10 @@ use aya::{
 use warren_agent_ebpf::{
     abi::{
         counter,
-        requests::{Ending, MAX_SOCKETS, MAX_STREAMS, Rejections, Requests, SERVED, Socket, StreamKey, protocol},
+        requests::{
+            Ending, MAX_SOCKETS, MAX_STREAMS, Rejections, Requests, SERVED, Socket, StreamKey, protocol,
+            reason::{REASONS, ReasonCounts},
+        },
         tcp::{Connection, Edge},
     },
     conversation::http2::{Session, Stream},
@@ -98,6 +101,7 @@ pinned_maps! {
         by_cgroup: Hash<u64, Requests> = "REQUESTS_SERVED".copied(),
         rejected_by_edge: Hash<Edge, Rejections> = "REJECTED".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
         rejected_by_cgroup: Hash<u64, Rejections> = "REJECTED_SERVED".copied(),
+        reasons: Hash<Edge, ReasonCounts> = "REASONS".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
         sessions: Hash<u64, Session> = "HTTP2_SESSIONS",
         streams: Hash<StreamKey, Stream> = "HTTP2_STREAMS",
     }
@@ -168,6 +172,15 @@ impl RequestMetrics {
         if requests.durations.count() > 0 {
             series.push(Series::new(self.durations, &with(labels, &[]), exponential(&requests.durations).into()));
         }
+    }
+}
+
+/// Adds the series of the reasons for which a client's requests have failed.
+pub(super) fn export_reasons(counts: &ReasonCounts, labels: &GroupLabels, series: &mut Vec<Series>) {
+    for (reason, count) in REASONS.iter().zip(counts).filter(|(_, count)| **count > 0) {
+        let protocol = protocol::NAMES[usize::from(reason.protocol)];
+        let labels = with(labels, &[("protocol", protocol), ("code", reason.code), ("meaning", reason.meaning)]);
+        series.push(Series::new("warren_tcp_request_errors_total", &labels, Measurement::Counter(*count as f64)));
     }
 }
 

@@ -30,7 +30,7 @@ use super::{
     names,
     pinned::{Hash, pinned_maps},
     probe::{Constant, Hook, Probe, Program, with},
-    requests::{OF_CLIENTS, RequestMaps, RequestTally},
+    requests::{OF_CLIENTS, RequestMaps, RequestTally, export_reasons},
 };
 
 /// The program that reads the counters of an open connection.
@@ -95,16 +95,25 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
     }
     let request_maps = RequestMaps::if_up(maps)?;
     let overdue = exported.overdue.clone();
+    let open = exported.open.clone();
     let rows = edges.into_iter().filter_map(|(edge, totals)| {
         let key = (groups.resolve(edge.group)?, tcp.label(edge, groups, maps.options().signals.dns_names)?);
         let durations = tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY);
         let requests = request_maps.as_ref().map_or(RequestTally::NONE, |maps| maps.of_edge(&edge));
-        Some((key, Counts { totals, durations, requests, overdue: overdue.get(&edge).copied().unwrap_or_default() }))
+        let reasons = request_maps.as_ref().and_then(|maps| maps.reasons.get(&edge, 0).ok()).unwrap_or([0; _]);
+        let overdue = overdue.get(&edge).copied().unwrap_or_default();
+        let open = open.get(&edge).copied().unwrap_or_default();
+        Some((key, Counts { totals, durations, requests, reasons, overdue, open }))
     });
-    for ((group, peer), Counts { totals, durations, requests, overdue }) in exported.update(rows) {
+    for ((group, peer), Counts { totals, durations, requests, reasons, overdue, open }) in exported.update(rows) {
         let mut labels = groups.labels(group);
         labels.push(("peer", peer));
         OF_CLIENTS.export(&requests, &labels, series);
+        export_reasons(&reasons, &labels, series);
+        if request_maps.is_some() {
+            let open = Measurement::Gauge(open.into());
+            series.push(Series::new("warren_tcp_connections_open", &with(&labels, &[]), open));
+        }
         let protocols = protocol::NAMES.into_iter().zip(overdue).zip(requests.all.counts);
         for ((name, overdue), _) in protocols.filter(|((_, overdue), counts)| *overdue > 0 || *counts != [0; 4]) {
             let labels = with(&labels, &[("protocol", name)]);
@@ -161,6 +170,7 @@ pub fn expire_peers(maps: &Maps, now: Duration) -> Result<(), Error> {
         let _ = tcp.durations.remove(&edge);
         let _ = requests.by_edge.remove(&edge);
         let _ = requests.rejected_by_edge.remove(&edge);
+        let _ = requests.reasons.remove(&edge);
         tcp.totals.remove(&edge).map_err(Error::map("TCP_TOTALS"))?;
     }
     unused.iter().try_for_each(|id| tcp.peers.remove(id)).map_err(Error::map("TCP_PEERS"))

@@ -82,6 +82,7 @@ impl<'a> Diagnosis<'a> {
     /// Returns the findings of a service, worst first: the `facts` that its nodes have found, and its faults.
     #[must_use]
     pub fn findings(&self, service: &str, mut facts: Vec<v1::Finding>) -> Vec<v1::Finding> {
+        facts.retain(|fact| fact.kind() != FindingKind::OpenConnections);
         match self.view.service(service) {
             Some(service) => report::findings(self.view, service, facts),
             None => {

@@ -191,8 +191,7 @@ impl ServiceSignals {
     /// Adds the increase of a series with this signal and topic.
     pub fn add(&mut self, at: Seconds, signal: Signal, topic: &Topic, increase: &Increase) {
         let Some(measure) = Measure::of(signal) else { return };
-        // The topic of served requests is their protocol, and all protocols make one signal.
-        let subject = if matches!(measure, Measure::Served | Measure::Queries) { "" } else { topic.subject.as_str() };
+        let subject = measure.subject(topic);
 
         let is_negligible = measure.is_of_waiting() && increase.amount < MIN_WAIT;
         // The pressure on CPUs is the sum of throttling and preemption.
@@ -200,7 +199,7 @@ impl ServiceSignals {
         if is_negligible || is_counted_elsewhere || topic.is_of_nameless_address() {
             return;
         }
-        let Some(track) = self.track(measure, subject, at) else { return };
+        let Some(track) = self.track(measure, &subject, at) else { return };
 
         let counts = measure.counts(signal, topic, increase);
         if let Some(failure) = measure.failure(topic) {
@@ -251,6 +250,15 @@ impl ServiceSignals {
         self.tracks.get(&measure).into_iter().flatten().map(|(subject, track)| (subject.as_str(), &**track))
     }
 
+    /// Returns the reason for which most of its failed calls to a peer have failed since a time, if that is known.
+    pub(crate) fn reason(&self, peer: &str, since: Seconds) -> Option<&str> {
+        let failed = self.get(Measure::Calls, peer)?.since(since).failed;
+        self.all(Measure::Reason).find_map(|(subject, track)| {
+            let reason = subject.strip_prefix(peer)?.strip_prefix(' ')?;
+            (track.since(since).failed > MOST * failed).then_some(reason)
+        })
+    }
+
     /// Returns the tracks of its own requests: first that of the ingress, which has the users' view.
     pub(crate) fn requests(&self) -> impl Iterator<Item = (Vantage, &Track)> {
         [(Vantage::Ingress, Measure::Ingress), (Vantage::Server, Measure::Served)]
@@ -282,7 +290,7 @@ impl ServiceSignals {
                 track.drop_before(now.saturating_sub(kept));
 
                 let is_worth_remembering = match measure {
-                    Measure::Replica => false,
+                    Measure::Replica | Measure::Reason => false,
                     // It is still to be seen whether they succeed again.
                     Measure::Ingress | Measure::Served => true,
                     _ => track.usually_works(),
@@ -346,6 +354,7 @@ fn vantage(measure: Measure) -> Option<Vantage> {
         Measure::Served => Some(Vantage::Server),
         Measure::Calls | Measure::Connects | Measure::Name | Measure::Queries => Some(Vantage::Client),
         Measure::Replica
+        | Measure::Reason
         | Measure::Cpu
         | Measure::Throttled
         | Measure::Preempted

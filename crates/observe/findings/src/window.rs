@@ -54,6 +54,9 @@ const NEARLY_FULL: f64 = 0.95;
 /// The seconds from which a wait in a listener's queue is long. A pause for garbage collection is shorter.
 const LONG_ACCEPT_WAIT: f64 = 0.5;
 
+/// The number of connections to one peer that are many: more than a usual pool has, and a fifth of what PostgreSQL admits.
+const MANY_CONNECTIONS: f64 = 20.0;
+
 /// The share of a disk or a limit, from 0 to 1, from which operations may fail. File systems refuse writes just before 1.
 pub const FULL: f64 = 0.99;
 
@@ -310,6 +313,7 @@ impl Change {
         let high = match signal {
             Signal::DiskUsage => NEARLY_FULL,
             Signal::AcceptWait => LONG_ACCEPT_WAIT,
+            Signal::OpenConnections => MANY_CONNECTIONS,
             // These two are numbers, not shares.
             Signal::OverdueCalls | Signal::Containers => 1.0,
             _ => NEAR_LIMIT,

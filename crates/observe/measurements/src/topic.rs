@@ -16,6 +16,8 @@ pub const FAILED: &str = "failed";
 pub const UNANSWERED: &str = "unanswered";
 /// The same in a protocol that cannot be read, in which the client may not have expected one.
 pub const MAYBE_UNANSWERED: &str = "maybe_unanswered";
+/// How the fault of errors begins with which a server refuses further clients.
+pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
 
 const CONNECTS: &str = "warren_tcp_connects_total";
 const RESPONSES: &str = "warren_ingress_responses_total";
@@ -68,6 +70,8 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_container_listen_overflows_total" => Signal::ListenOverflows,
         "warren_container_accept_wait_seconds" => Signal::AcceptWait,
         "warren_network_pings_total" => Signal::Pings,
+        "warren_tcp_request_errors_total" => Signal::CallErrors,
+        "warren_tcp_connections_open" => Signal::OpenConnections,
         "warren_tcp_requests_overdue" => Signal::OverdueCalls,
         "warren_workload_containers" => Signal::Containers,
         STREAMS => Signal::Streams,
@@ -126,13 +130,20 @@ fn request_fault(labels: &Labels) -> Option<&str> {
     }
 }
 
+/// Returns the meaning of an error with its code, like "too many connections (1040)".
+fn reason(labels: &Labels) -> String {
+    format!("{} ({})", labels.get("meaning").unwrap_or_default(), labels.get("code").unwrap_or_default())
+}
+
 impl Topic {
     /// Returns the topic of a series with this signal.
     #[must_use]
     pub fn new(signal: Signal, labels: &Labels) -> Self {
         let subject =
             ["name", "peer", "by", "resource", "path", "protocol"].into_iter().find_map(|label| labels.get(label));
+        let reason = (signal == Signal::CallErrors).then(|| reason(labels));
         let fault = match signal {
+            Signal::CallErrors => reason.as_deref(),
             Signal::Requests => labels.get("code").filter(|code| code.starts_with('5')),
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
             Signal::Streams => labels.get("result").filter(|result| *result != "forwarded"),

@@ -210,6 +210,8 @@ metrics! {
     // Requests on TCP connections, seen in the kernel at both ends
     warren_tcp_requests_total Counter Agent "{request}" ["node" "stack" "service" "peer" "protocol" "result"] &[]; "Requests that containers sent, by protocol (http, http2, fastcgi, postgresql, mysql, redis, tls or other) and result: ok, failed, unanswered, or answered if the response cannot be read"
     warren_tcp_requests_rejected_total Counter Agent "{request}" ["node" "stack" "service" "peer" "protocol"] &[]; "Sent requests that count as ok, but got an HTTP status from 400 to 499, no gRPC message, or a database's expected error"
+    warren_tcp_request_errors_total Counter Agent "{request}" ["node" "stack" "service" "peer" "protocol" "code" "meaning"] &[]; "Failed requests whose error has one of a fixed list of codes, like MySQL's 1040, and aborted TLS handshakes"
+    warren_tcp_connections_open Gauge Agent "{connection}" ["node" "stack" "service" "peer"] &[]; "Connections that a service has opened to a peer, and not closed yet; needs the probe of requests"
     warren_tcp_requests_overdue Gauge Agent "{request}" ["node" "stack" "service" "peer" "protocol"] &[]; "Requests that count as unanswered, and gRPC calls without a response for 10 s, whose clients still wait"
     warren_tcp_request_duration_seconds Histogram Agent "s" ["node" "stack" "service" "peer"] KERNEL_FAST; "Time from sending the last byte of a request to receiving the first of its response, or until an HTTP client cancels it"
     warren_container_requests_total Counter Agent "{request}" ["node" "stack" "service" "protocol" "result"] &[]; "Requests that containers received from any client, with the protocols and results of `warren_tcp_requests_total`"

@@ -11,7 +11,7 @@ pub enum Ending {
     Unanswered,
     /// There was a response, which cannot be read.
     Answered,
-    /// The server does not admit the client: the login has failed, or the server is starting.
+    /// The server does not admit the client: the login or the TLS handshake has failed, or the server is starting.
     Denied,
     /// The response is an error that applications expect. It counts as a success, and in [`super::Rejections`].
     Rejected,

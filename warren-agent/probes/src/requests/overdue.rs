@@ -93,8 +93,13 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
     remove_ended(&mut requests, &sessions);
 
     let accept_waits = queues::longest_waits(maps, &sockets, now)?;
+    let mut open = HashMap::new();
+    for socket in sockets.values().filter(|socket| socket.edge.kind != SERVED) {
+        *open.entry(socket.edge).or_default() += 1;
+    }
     let mut exported = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
     exported.overdue = overdue;
+    exported.open = open;
     exported.accept_waits = accept_waits;
     Ok(sockets.len() + streams.len())
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use warren_agent_ebpf::abi::{
-    requests::protocol,
+    requests::{protocol, reason::ReasonCounts},
     tcp::{Edge, MAX_PEERS, Totals, Traffic},
 };
 use warren_histogram::Histogram;
@@ -37,7 +37,10 @@ pub(super) struct Counts {
     pub(super) totals: Totals,
     pub(super) durations: Histogram,
     pub(super) requests: RequestTally,
+    pub(super) reasons: ReasonCounts,
     pub(super) overdue: Overdue,
+    /// The number of connections.
+    pub(super) open: u32,
 }
 
 /// What is kept from one reading to the next.
@@ -47,6 +50,8 @@ pub(crate) struct Exported {
     next_sample: Option<Instant>,
     /// The overdue requests that clients still waited for when all sockets were last listed.
     pub(crate) overdue: HashMap<Edge, Overdue>,
+    /// The connections that clients had open by then.
+    pub(crate) open: HashMap<Edge, u32>,
     /// For how long the oldest connection to each group had waited to be accepted by then.
     pub(crate) accept_waits: HashMap<u32, Duration>,
 }
@@ -101,6 +106,8 @@ impl Counts {
         add(&mut self.totals.traffic, other.totals.traffic);
         self.durations.merge(&other.durations);
         self.requests.merge(&other.requests);
+        self.reasons.iter_mut().zip(other.reasons).for_each(|(sum, count)| *sum += count);
+        self.open += other.open;
         self.overdue.iter_mut().zip(other.overdue).for_each(|(sum, count)| *sum += count);
     }
 }
@@ -119,7 +126,14 @@ mod tests {
         let totals = Totals { refused: 1, traffic: Traffic { sent, ..Traffic::default() }, ..Totals::default() };
         (
             (group, peer.to_owned()),
-            Counts { totals, durations: Histogram::EMPTY, requests: RequestTally::NONE, overdue: Overdue::default() },
+            Counts {
+                totals,
+                durations: Histogram::EMPTY,
+                requests: RequestTally::NONE,
+                reasons: [0; _],
+                overdue: Overdue::default(),
+                open: 0,
+            },
         )
     }
 

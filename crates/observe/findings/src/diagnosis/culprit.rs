@@ -122,6 +122,17 @@ pub(super) fn condition(view: View<'_>, service: Service<'_>, harm: Harm) -> Opt
         .or_else(|| seen_since(Kind::AcceptQueue, harm.from))
 }
 
+/// Returns the client that holds the most connections to a server, on its average node.
+pub(super) fn largest_client<'a>(view: View<'a>, server: Service<'a>, harm: Harm) -> Option<Service<'a>> {
+    let held = view.services().filter_map(|client| {
+        let mut findings = view.findings(client, harm.from).filter(|finding| finding.kind() == Kind::OpenConnections);
+        let to_server = findings
+            .find(|finding| view.peer(client, &finding.subject).is_some_and(|peer| peer.name == server.name))?;
+        Some((client, to_server.amount))
+    });
+    held.max_by(|(_, left), (_, right)| left.total_cmp(right)).map(|(client, _)| client)
+}
+
 /// Whether it keeps its clients waiting without doing anything, as behind a lock.
 pub(super) fn is_idle(view: View<'_>, service: Service<'_>, harm: Harm) -> bool {
     let cpu = service.signals.get(Measure::Cpu, "").map_or(0.0, |cpu| cpu.since(harm.from).seconds);

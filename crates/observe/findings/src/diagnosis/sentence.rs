@@ -10,7 +10,7 @@
 
 use warren_measurements::{
     limits::{ALWAYS_SLOW, LASTING, MOST},
-    topic::REFUSED,
+    topic::{REFUSED, TOO_MANY_CONNECTIONS},
 };
 use warren_proto::v1::{self, CauseKind, FindingKind as Kind};
 
@@ -145,7 +145,9 @@ impl Sentence<'_> {
         // An obstacle on the way clears the peer.
         let Some(culprit) = chain.culprit(view).filter(|_| ending.remark.is_none()) else { return ending };
         let name = self.name(culprit.name);
-        ending.remark = culprit::condition(view, culprit, chain.harm).map(|condition| format!("{name}: {condition}"));
+        let condition =
+            || culprit::condition(view, culprit, chain.harm).map(|condition| format!("{name}: {condition}"));
+        ending.remark = self.holder_of_connections(culprit).or_else(condition);
 
         // Failed look-ups end the chain at their client, and say all there is.
         let is_of_lookups = chain.suspect.is_some_and(|suspect| suspect.edge.target(view).is_none());
@@ -215,7 +217,10 @@ impl Sentence<'_> {
             (Manner::Fails, _) if counts.is_mostly_unanswered() => {
                 format!("{share} of {client}'s requests to {peer} get no answer")
             }
-            (Manner::Fails, _) => format!("{share} of {client}'s requests to {peer} fail"),
+            (Manner::Fails, _) => {
+                let reason = self.reason(suspect).map(|reason| format!(": {reason}")).unwrap_or_default();
+                format!("{share} of {client}'s requests to {peer} fail{reason}")
+            }
             (Manner::IsSlow, Measure::Queries) => format!("{client}'s DNS queries take {}", self.time(track, counts)),
             (Manner::IsSlow, Measure::Connects) => {
                 format!("{client}'s handshakes with {peer} take {}", self.time(track, counts))
@@ -232,6 +237,18 @@ impl Sentence<'_> {
                 number(track.usual.unwrap_or_default().rate)
             ),
         }
+    }
+
+    /// Returns the meaning and the code of the errors that a suspect's calls get.
+    fn reason<'s>(&self, Suspect { edge, .. }: Suspect<'s>) -> Option<&'s str> {
+        edge.client.signals.reason(edge.subject, self.chain.harm.from)
+    }
+
+    /// Says which client holds the connections of a culprit that admits no more.
+    fn holder_of_connections(&self, culprit: Service<'_>) -> Option<String> {
+        self.reason(self.chain.suspect?).filter(|reason| reason.starts_with(TOO_MANY_CONNECTIONS))?;
+        let client = culprit::largest_client(self.view, culprit, self.chain.harm)?;
+        Some(format!("{} holds the most connections", self.name(client.name)))
     }
 
     /// Says what is wrong on the way to a peer: the isolation of stacks, lost packets, or a port that it does not have.

@@ -42,6 +42,7 @@ pub(super) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
     findings.extend(packet_loss(tallies));
     findings.extend(retransmits(tallies));
     findings.extend(overdue_calls(tallies));
+    findings.extend(open_connections(tallies));
     findings.extend(refused_clients(workload, tallies, is_isolated));
     findings
 }
@@ -144,6 +145,16 @@ fn overdue_calls(tallies: &Tallies) -> impl Iterator<Item = Finding> {
             format!("a request to {} hangs", peer(&topic.subject))
         };
         Some(Finding { message, amount: count, fault: topic.fault.clone(), ..finding })
+    })
+}
+
+/// Finds many connections to one peer. Only a diagnosis reads this, for a server that admits no more.
+fn open_connections(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+    tallies.of(Signal::OpenConnections).filter_map(|(topic, held)| {
+        let finding = Threshold::ANY.check(Kind::OpenConnections, &topic.subject, held, held.amount)?;
+        let count = (held.amount / held.out_of).round();
+        let message = format!("holds {count} connections to {}", peer(&topic.subject));
+        Some(Finding { message, amount: count, ..finding })
     })
 }
 

@@ -3,10 +3,12 @@
 //! Several metrics feed one signal: the requests that a service serves have a counter by result, a histogram of times,
 //! and a counter of rejections.
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 use warren_measurements::{
     Increase,
-    topic::{MAYBE_UNANSWERED, Topic, UNANSWERED, is_readable},
+    topic::{FAILED, MAYBE_UNANSWERED, Topic, UNANSWERED, is_readable},
 };
 use warren_proto::v1::ActivitySignal as Signal;
 
@@ -39,6 +41,8 @@ pub(crate) enum Measure {
     Pressure,
     /// Only the times at which it has had no ready container.
     Down,
+    /// The calls that have failed for one reason. The subject is the peer, a space, and the reason.
+    Reason,
 }
 
 impl Measure {
@@ -48,6 +52,7 @@ impl Measure {
             Signal::Served | Signal::ServedDurations | Signal::RejectedServed => Self::Served,
             Signal::Calls | Signal::CallDurations | Signal::RejectedCalls => Self::Calls,
             Signal::Connects | Signal::ConnectDurations => Self::Connects,
+            Signal::CallErrors => Self::Reason,
             Signal::NameFailures => Self::Name,
             Signal::QueryDurations => Self::Queries,
             Signal::Running => Self::Cpu,
@@ -56,6 +61,16 @@ impl Measure {
             Signal::Pressure => Self::Pressure,
             _ => return None,
         })
+    }
+
+    /// Returns the subject of the track to which a topic adds.
+    pub(super) fn subject(self, topic: &Topic) -> Cow<'_, str> {
+        match self {
+            // The topic of served requests is their protocol, and all protocols make one signal.
+            Self::Served | Self::Queries => "".into(),
+            Self::Reason => format!("{} {}", topic.subject, topic.fault).into(),
+            _ => topic.subject.as_str().into(),
+        }
     }
 
     /// Whether it counts seconds in which threads could not run.
@@ -108,6 +123,11 @@ impl Measure {
 
 fn has_unreadable_results(increase: &Increase) -> bool {
     let Some(protocol) = increase.labels.get("protocol") else { return false };
-    // Agents of earlier releases cannot read HTTP/2.
-    !is_readable(protocol) || (protocol == "http2" && increase.labels.get("result") == Some("answered"))
+    match increase.labels.get("result") {
+        // Under TLS, that is an aborted handshake.
+        Some(FAILED) => false,
+        // Agents of earlier releases cannot read HTTP/2.
+        Some("answered") if protocol == "http2" => true,
+        _ => !is_readable(protocol),
+    }
 }
