@@ -3,4 +3,5 @@
 pub(crate) mod container;
 pub(crate) mod elsewhere;
 pub(crate) mod logs;
+pub(crate) mod routes;
 pub(crate) mod stats;

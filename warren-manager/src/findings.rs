@@ -106,6 +106,11 @@ impl FindingsCollector {
             let signals = Evidence { window: Some(window.as_secs() as u32), ..signals };
             report.services.iter_mut().for_each(|service| causes::add_earlier_faults(service, &signals, leads_for));
         }
+        if service.is_some() {
+            self.with_signals(&replies, |measured| {
+                report.services.iter_mut().for_each(|own| own.routes = measured.routes(&causes::qualified_name(own)));
+            });
+        }
         if request.with_log_lines {
             let lines = self.log_lines(state, causes::wanted_logs(&explanations)).await;
             causes::add_log_lines(&mut explanations, &lines);

@@ -30,9 +30,9 @@ fn exactly_the_documented_metrics_are_exported() {
     // table `METRICS`.
     let mut manager = world.manager_command();
     // No ACME server answers.
-    manager.args(["--log", LOG, "--acme-directory", "https://127.0.0.1:9/directory"]);
+    manager.args(["--log", LOG, "--metrics-routes", "--acme-directory", "https://127.0.0.1:9/directory"]);
     world.start_manager_as(manager);
-    world.start_agent(&["--log", LOG]);
+    world.start_agent(&["--log", LOG, "--metrics-routes"]);
     world.wait_ready();
     // DNS queries from containers, which time out; a service that is created, scaled and removed; one that cannot be
     // scheduled.
@@ -66,7 +66,7 @@ fn exactly_the_documented_metrics_are_exported() {
     let built = world.manager_metrics();
     assert!(built.sum("warren_raft_snapshot_size_bytes", &[]) > 0.0);
     world.agent.take().expect("it runs").kill();
-    world.start_agent(&["--log", LOG]);
+    world.start_agent(&["--log", LOG, "--metrics-routes"]);
     world.wait_ready();
     let value = world.path("value");
     std::fs::write(&value, "secret").expect("writable");

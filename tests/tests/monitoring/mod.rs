@@ -18,5 +18,6 @@ mod notifiers;
 mod otlp;
 mod pipelines;
 mod problems;
+mod routes;
 mod stats;
 mod ui;

@@ -89,6 +89,7 @@ pub(super) fn check_ingress(state: &State, ingress: &Ingress) -> Result<(), Deni
         error_pages: _,
         pause: _,
         uptime_checks: _,
+        routes: _,
     } = &ingress.spec;
     let stack = &ingress.stack;
     for (i, rule) in rules.iter().enumerate() {

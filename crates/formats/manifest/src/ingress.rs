@@ -60,6 +60,17 @@ shape! {
         compress: Option<bool> => compress,
         /// Requests of monitors, which neither wake a service nor keep it awake.
         uptime_checks: Option<UptimeChecks> => uptime_checks,
+        /// The shapes of paths by which requests are counted.
+        routes: Option<RouteSettings> => routes,
+    }
+}
+
+shape! {
+    struct RouteSettings for v1::RouteSettings {
+        /// Like `/users/*/orders`, where `*` is any one segment.
+        declared: Option<Vec<String>> => declared,
+        /// Whether the routes of other paths are learned. Default: true.
+        learn: Option<bool> => learn,
     }
 }
 

@@ -7,7 +7,7 @@ mod route;
 mod target;
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::{IpAddr, SocketAddr},
     sync::{
         Arc,
@@ -40,6 +40,7 @@ use crate::{
     access_log::AccessLog,
     endpoint::Endpoint,
     policy::{self, Policy},
+    routes::ServiceSettings,
     samples::Samples,
     uptime::Vigil,
     waking::Sleeper,
@@ -443,6 +444,16 @@ impl Config {
         });
         // Requests that no rule matches.
         of_routes.chain([("", "")]).collect()
+    }
+
+    /// Returns the settings for routes that are not the default, each with a service to which they apply.
+    pub(crate) fn route_settings(&self) -> BTreeSet<ServiceSettings> {
+        let rules = self.router.values().filter(|rule| rule.policy.routes != v1::RouteSettings::default());
+        let settings = rules.flat_map(|rule| {
+            let services = rule.targets.iter().map(|target| &target.service).chain([&rule.service]);
+            services.map(|service| ServiceSettings::new(service, &rule.policy.routes))
+        });
+        settings.collect()
     }
 
     /// Returns the CA certificates for clients that name this host in the TLS handshake; `None` if it does not require

@@ -21,6 +21,7 @@ use crate::{
     config::Route,
     endpoint::{Endpoint, Load, Stream},
     metrics::InProgress,
+    routes::EndedRequest,
     span,
 };
 
@@ -43,6 +44,8 @@ pub(crate) struct Exchange {
     /// `None` if the request's trace is not sampled.
     pub(crate) span: Option<Box<Span>>,
     pub(crate) route: Option<Arc<Route>>,
+    /// In normal form. It is set once the request has a rule.
+    pub(crate) path: String,
     /// Service to which the request was last sent; `None` for the rule's first one.
     pub(crate) service: Option<String>,
     /// Container to which the request was last sent. Only for the access log and the span.
@@ -75,6 +78,7 @@ impl Exchange {
             entry: log.begin(request).map(Box::new),
             span: None,
             route: None,
+            path: String::new(),
             service: None,
             container: None,
             upstream: None,
@@ -110,6 +114,11 @@ impl Drop for Exchange {
         self.in_progress.metrics().answered(host, service, self.status, took, self.upstream, retries);
         if self.is_abandoned {
             self.in_progress.metrics().abandoned(host, service);
+        }
+        if let Some(rule) = self.route.as_ref().filter(|_| !service.is_empty() && !self.path.is_empty()) {
+            let Self { status, is_abandoned, upstream, .. } = *self;
+            let request = EndedRequest { service, path: &self.path, status, is_abandoned, upstream };
+            self.in_progress.metrics().routes.add(&rule.policy.routes, &request);
         }
         let outcome = Outcome {
             client: self.client.to_canonical(),

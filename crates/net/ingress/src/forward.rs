@@ -321,6 +321,7 @@ impl Proxy {
         });
         let route = Arc::clone(route);
         exchange.route = Some(Arc::clone(&route));
+        exchange.path.push_str(&path);
         let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
         let client_cas = config.required_cas(&host, &route);
         // Before authentication: no password is sent in plain text.

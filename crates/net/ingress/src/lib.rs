@@ -67,6 +67,7 @@ mod policy;
 pub mod program;
 mod proxy_protocol;
 mod rate_limit;
+mod routes;
 mod samples;
 mod server;
 mod span;

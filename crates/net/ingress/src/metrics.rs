@@ -23,7 +23,7 @@ use warren_histogram::Histogram;
 use warren_proto::v1;
 use warren_telemetry::{Measurement, Series, exponential};
 
-use crate::{pause::Waiting, span::Spans};
+use crate::{pause::Waiting, routes::RouteMetrics, span::Spans};
 
 /// How long the counts of a removed rule are kept at least, so that its last requests are scraped.
 const KEPT: Duration = Duration::from_secs(300);
@@ -96,6 +96,7 @@ pub(crate) struct Metrics {
     copies: Results,
     /// Connections that are forwarded as they are.
     connections: Results,
+    pub(crate) routes: RouteMetrics,
     pub(crate) spans: Spans,
     /// Requests that wait because their ingress is paused.
     pub(crate) waiting: Waiting,
@@ -145,7 +146,8 @@ impl Metrics {
         }
         *checked = Some(now);
         let current = current();
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).retain(|host, services| {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.retain(|host, services| {
             services.retain(|service, counts| {
                 let count = counts.durations.count();
                 mem::replace(&mut counts.checked, count) != count
@@ -153,6 +155,7 @@ impl Metrics {
             });
             !services.is_empty()
         });
+        self.routes.retain(|service| counts.values().any(|services| services.contains_key(service)));
     }
 
     /// Records a copy of a request. `result` is the status code of the response, or the reason why there is none.
@@ -201,6 +204,7 @@ impl Metrics {
         });
         let mut results = self.copies.series("warren_ingress_mirrored_requests_total");
         results.extend(self.connections.series("warren_ingress_tcp_connections_total"));
+        results.extend(self.routes.series());
         let (open, active) = (self.open.load(Ordering::Relaxed), self.active.load(Ordering::Relaxed));
         let connections = [("active", active), ("idle", open.saturating_sub(active))].map(|(state, count)| {
             Series::new("warren_ingress_connections", &[("state", state)], Measurement::Gauge(count as f64))

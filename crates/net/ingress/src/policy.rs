@@ -261,6 +261,7 @@ pub(crate) struct Policy {
     /// `None` leaves CORS to the containers.
     pub(crate) cors: Option<Cors>,
     pub(crate) uptime_checks: Option<UptimeChecks>,
+    pub(crate) routes: v1::RouteSettings,
     pub(crate) request_headers: Headers,
     pub(crate) response_headers: Headers,
 }
@@ -310,6 +311,7 @@ impl Policy {
             compress: spec.compress,
             cors: spec.cors.as_ref().map(Cors::new),
             uptime_checks: spec.uptime_checks.as_ref().map(UptimeChecks::new),
+            routes: spec.routes.clone().unwrap_or_default(),
             request_headers: Headers::new(spec.request_headers.as_ref()),
             response_headers: Headers::new(spec.response_headers.as_ref()),
         }

@@ -243,6 +243,7 @@ impl Server {
         let metrics = &self.proxy.metrics;
         let config = self.proxy.config.get();
         metrics.retain(|| config.labels());
+        metrics.routes.follow(config.route_settings());
         let (series, containers, samples) = if sample_services.is_empty() {
             (metrics.series(), config.containers(), Vec::new())
         } else {

@@ -5,6 +5,7 @@
 //! the most headers, then the most query parameters, then the rule that was added first. The API leaves the place of
 //! regular expressions to its implementations; most of them, like Envoy Gateway, have this order.
 
+mod learning;
 mod rewrite;
 mod spelling;
 
@@ -19,6 +20,7 @@ use http::{HeaderValue, Request};
 use regex::bytes::{Regex, RegexBuilder};
 use warren_proto::v1;
 
+pub use learning::{RouteLearner, has_route};
 pub use rewrite::Rewrite;
 pub use spelling::{folded, forwarded, is_disguised};
 

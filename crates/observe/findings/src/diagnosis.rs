@@ -179,7 +179,9 @@ impl<'a> Diagnosis<'a> {
         let has_usual = chain.symptom.is_some_and(|symptom| symptom.track.usual.is_some());
         let on_chain = chain.services.iter().filter_map(|name| self.chains.get(name)).flatten();
         let mut symptoms = on_chain.filter_map(|other| other.symptom);
-        has_usual && symptoms.all(|symptom| !symptom.fault.fails() && !symptom.fault.is_noticeable)
+        has_usual
+            && !chain.is_noticeable
+            && symptoms.all(|symptom| !symptom.fault.fails() && !symptom.fault.is_noticeable)
     }
 
     /// Returns the shortest path to a service itself and to each that it depends on, nearest first. It also depends on

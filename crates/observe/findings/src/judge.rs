@@ -50,6 +50,8 @@ const MIN_LONG_STEPS: u32 = 2;
 pub(crate) enum Vantage {
     /// The ingress, and so the users.
     Ingress,
+    /// The ingress, for the requests of one route.
+    Route,
     /// The service that serves them, to any client.
     Server,
     /// The service that sends them to a peer.
@@ -135,6 +137,13 @@ fn severity(fault: &Fault, vantage: Vantage) -> Severity {
     // A client may do without a peer. If it cannot, its own requests have a fault too, which says how bad it is.
     if vantage == Vantage::Client {
         return if fault.fails() && share >= MOST { Severity::Warning } else { Severity::Info };
+    }
+
+    // A service has many routes, each with few requests that scatter widely. So one must be far off, and stay so.
+    if vantage == Vantage::Route {
+        let delay = fault.counts.mean() - fault.usual_mean.unwrap_or(f32::INFINITY);
+        let is_far_off = if fault.fails() { fault.failures >= BEYOND_CHANCE } else { delay >= ALWAYS_SLOW };
+        return if fault.is_noticeable && is_far_off && has_lasted { Severity::Warning } else { Severity::Info };
     }
 
     let of_failures = match fault.kind {

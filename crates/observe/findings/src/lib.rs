@@ -20,6 +20,7 @@ mod evidence;
 mod fault;
 mod judge;
 pub mod logs;
+mod routes;
 mod rules;
 mod signals;
 mod summary;

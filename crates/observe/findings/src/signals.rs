@@ -13,6 +13,7 @@
 mod counts;
 mod measure;
 mod onset;
+mod polls;
 mod track;
 mod usual;
 
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use warren_measurements::{
     Increase,
     limits::{ALWAYS_SLOW, MOST},
-    topic::Topic,
+    topic::{OTHER_ROUTE, Topic},
 };
 use warren_proto::v1::{self, ActivitySignal as Signal};
 
@@ -125,6 +126,7 @@ impl Signals {
     pub fn learn(&mut self, now: Seconds, interval: Seconds) {
         self.learned_at = now;
         self.interval = interval;
+        self.excuse_long_requests(now);
         self.services.retain(|_, service| {
             service.expire(now);
             service.note_faults(Moment { now, interval });
@@ -270,7 +272,7 @@ impl ServiceSignals {
     fn track(&mut self, measure: Measure, subject: &str, at: Seconds) -> Option<&mut Track> {
         let tracks = self.tracks.entry(measure).or_default();
         if !tracks.contains_key(subject) {
-            let is_host = measure != Measure::Replica && subject.contains('.');
+            let is_host = !matches!(measure, Measure::Replica | Measure::Route) && subject.contains('.');
             let limit = if is_host { MAX_HOSTS } else { MAX_SUBJECTS };
             // Health checks ask `localhost`, and fail while a container starts.
             if subject == LOCALHOST || tracks.len() >= limit {
@@ -336,9 +338,16 @@ impl ServiceSignals {
 
         let mut has_traffic = false;
         for (measure, tracks) in self.tracks.iter_mut().filter(|(measure, _)| **measure != Measure::Replica) {
-            for track in tracks.values_mut() {
+            for (subject, track) in tracks {
                 has_traffic |= vantage(*measure).is_some() && track.since(last_round).all > 0.0;
-                track.learn(now, is_well && !has_fault(track));
+                let is_healthy = match measure {
+                    // It has each new route for a while, so it has nothing usual.
+                    Measure::Route if subject == OTHER_ROUTE => false,
+                    // A new route may take any time, but an outage never becomes usual.
+                    Measure::Route if track.usual.is_none() => is_well && track.since(last_round).failed_share() < MOST,
+                    _ => is_well && !has_fault(track),
+                };
+                track.learn(now, is_healthy);
             }
         }
         if is_well && has_traffic {
@@ -351,6 +360,7 @@ impl ServiceSignals {
 fn vantage(measure: Measure) -> Option<Vantage> {
     match measure {
         Measure::Ingress => Some(Vantage::Ingress),
+        Measure::Route => Some(Vantage::Route),
         Measure::Served => Some(Vantage::Server),
         Measure::Calls | Measure::Connects | Measure::Name | Measure::Queries => Some(Vantage::Client),
         Measure::Replica

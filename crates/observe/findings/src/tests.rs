@@ -1,5 +1,6 @@
 mod causes;
 mod recorded;
+mod routes;
 
 use std::{
     borrow::Cow,

@@ -158,7 +158,13 @@ pub fn fault(fault: &v1::Fault) -> String {
 /// Returns a service's fault, unless it is only a slight delay. On a busy machine, many services have one.
 #[must_use]
 pub fn notable_fault(service: &v1::ServiceFindings) -> Option<&v1::Fault> {
-    service.fault.as_ref().filter(|fault| fault.failed_share.is_some() || fault.severity() > v1::Severity::Info)
+    service.fault.as_ref().filter(|fault| is_notable(fault))
+}
+
+/// Whether a fault is more than a slight delay.
+#[must_use]
+pub fn is_notable(fault: &v1::Fault) -> bool {
+    fault.failed_share.is_some() || fault.severity() > v1::Severity::Info
 }
 
 /// Describes the nodes whose measurements are missing, if there are any.

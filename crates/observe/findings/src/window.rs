@@ -280,7 +280,8 @@ fn weigh_waiting(mut changes: Vec<Change>, seconds: f64) -> Box<[Change]> {
         spent.preempted += preempted;
     }
     changes.retain_mut(|change| match change.signal {
-        Signal::Running => false,
+        // The signals have these, and no finding needs them.
+        Signal::Running | Signal::RouteRequests | Signal::RouteDurations => false,
         Signal::Throttled | Signal::Preempted | Signal::Pressure => {
             let spent = workloads.get(&topic::workload(&change.labels)).copied().unwrap_or_default();
             // The neighbours divide the time among them, so that their sum has it once.

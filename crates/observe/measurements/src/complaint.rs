@@ -18,6 +18,8 @@ pub struct Complaint {
     pub is_serious: bool,
     /// By how much the share of failures exceeds the usual one; `None` if requests are only slow.
     pub failure_rise: Option<f64>,
+    /// Whether only a route fails, whose requests may be too few to show among all.
+    pub is_of_route: bool,
     /// Whether clients are kept waiting.
     pub has_waits: bool,
     /// What happens to the requests, like "37 % failed, usually 0 %".

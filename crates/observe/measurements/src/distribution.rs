@@ -86,6 +86,13 @@ impl Distribution {
         (Self { buckets: within.to_vec() }, Self { buckets: above.to_vec() })
     }
 
+    /// Like the second part of [`Self::split`]. It allocates nothing if there are none, as is usual.
+    #[must_use]
+    pub fn above(&self, limit: f64) -> Self {
+        let is_above = |(bucket, _): &(i32, u64)| seconds(f64::from(*bucket)) >= limit;
+        self.buckets.iter().copied().rev().take_while(is_above).collect()
+    }
+
     /// Returns the bytes that it has allocated.
     #[must_use]
     pub fn heap_size(&self) -> usize {

@@ -32,6 +32,9 @@ pub const UNUSUAL_DELAY: f32 = 0.02;
 /// The mean time in seconds that is slow whatever is usual. People begin to lose their train of thought at a second.
 pub const ALWAYS_SLOW: f32 = 1.0;
 
+/// The seconds above which a request is long. A route that usually takes so long is no page, but a poll or an export.
+pub const LONG: f32 = 2.0;
+
 /// The share of failures, from 0 to 1, that users notice: one request in twenty. The shipped alerts have the same.
 pub const NOTICEABLE_SHARE: f32 = 0.05;
 

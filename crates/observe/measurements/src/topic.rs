@@ -18,6 +18,8 @@ pub const UNANSWERED: &str = "unanswered";
 pub const MAYBE_UNANSWERED: &str = "maybe_unanswered";
 /// How the fault of errors begins with which a server refuses further clients.
 pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
+/// The subject of the requests whose paths have no route.
+pub const OTHER_ROUTE: &str = "other";
 
 const CONNECTS: &str = "warren_tcp_connects_total";
 const RESPONSES: &str = "warren_ingress_responses_total";
@@ -44,6 +46,8 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_ingress_abandoned_requests_total" => Signal::AbandonedRequests,
         // Not the whole request's duration: downloads and WebSockets are long without being slow.
         "warren_ingress_upstream_duration_seconds" => Signal::RequestDurations,
+        "warren_ingress_route_requests_total" => Signal::RouteRequests,
+        "warren_ingress_route_duration_seconds" => Signal::RouteDurations,
         "warren_dns_queries_total" => Signal::Queries,
         "warren_dns_query_duration_seconds" => Signal::QueryDurations,
         "warren_dns_name_failures_total" => Signal::NameFailures,
@@ -139,8 +143,9 @@ impl Topic {
     /// Returns the topic of a series with this signal.
     #[must_use]
     pub fn new(signal: Signal, labels: &Labels) -> Self {
-        let subject =
-            ["name", "peer", "by", "resource", "path", "protocol"].into_iter().find_map(|label| labels.get(label));
+        let subject = ["name", "peer", "by", "resource", "path", "route", "protocol"]
+            .into_iter()
+            .find_map(|label| labels.get(label));
         let reason = (signal == Signal::CallErrors).then(|| reason(labels));
         let fault = match signal {
             Signal::CallErrors => reason.as_deref(),
@@ -148,6 +153,7 @@ impl Topic {
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
             Signal::Streams => labels.get("result").filter(|result| *result != "forwarded"),
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
+            Signal::RouteRequests => labels.get("result").filter(|result| *result != "ok"),
             Signal::AbandonedRequests => Some(UNANSWERED),
             Signal::Calls | Signal::Served => request_fault(labels),
             // A gRPC call may be a subscription.

@@ -18,6 +18,9 @@ pub struct Selection {
     /// dashboards and alerts use.
     #[arg(long, env = "WARREN_METRICS_LEAN")]
     pub metrics_lean: bool,
+    /// Also export the requests through the ingress by the routes of their paths.
+    #[arg(long, env = "WARREN_METRICS_ROUTES")]
+    pub metrics_routes: bool,
     /// Export only workloads that match one of these rules: `namespace=PATTERN` (or `stack=`), `name=PATTERN`,
     /// `container=PATTERN` or, in observe mode, `label:KEY=PATTERN`. In a pattern, `*` matches any text.
     #[arg(long, env = "WARREN_INCLUDE_WORKLOADS", value_name = "RULE", value_delimiter = ',')]
@@ -62,7 +65,8 @@ impl Selection {
         self.exclude_workloads.retain(|rule| !rule.is_for_label());
     }
 
-    pub(crate) fn apply(&self, families: &mut [Family], descriptions: &Descriptions) {
+    pub(crate) fn apply(&self, families: &mut Vec<Family>, descriptions: &Descriptions) {
+        families.retain(|family| self.metrics_routes || !family.metric.labels.contains(&"route"));
         if !self.metrics_lean && self.rules().next().is_none() {
             return;
         }
@@ -152,8 +156,11 @@ mod tests {
             ("label:a.io/tier=db name=d*n*s", "", "kube-system/dns shop/db"),
             ("name=we name=web*b name=*i*p*", "", ""),
         ] {
-            let selection =
-                Selection { include_workloads: rules(include), exclude_workloads: rules(exclude), metrics_lean: false };
+            let selection = Selection {
+                include_workloads: rules(include),
+                exclude_workloads: rules(exclude),
+                ..Selection::default()
+            };
             let mut names = vec!["kube-system/dns", "shop/api", "shop/db", "web", "host"];
             names.retain(|name| selection.admits(WorkloadName::parse(name), (*name == "shop/db").then_some(&labelled)));
             assert_eq!(names.join(" "), expected, "{include}; {exclude}");

@@ -16,6 +16,7 @@ import { containerState } from "../../status";
 import { FindingList, findingsHint, usePastToggle } from "./findings";
 import { lastOutput, listContainers } from "./queries";
 import { explain, groupReplicas, isTroubled, replicaName, witness } from "./replicas";
+import { Routes } from "./routes";
 import { remarks } from "./summary";
 
 const REFRESH_MS = 5000;
@@ -45,14 +46,14 @@ export function Diagnosis({ service }: { service: Service }): VNode {
   const quoted = shown.find(witness);
   const output = useQuery(lastOutput, quoted && witness(quoted)?.id, REFRESH_MS).data;
 
-  const { findings = [], cause, lastIncident } = report.data?.services[0] ?? {};
+  const { findings = [], cause, lastIncident, routes = [] } = report.data?.services[0] ?? {};
   const relevant = cause ? findings.filter(({ kind }) => !ABOUT_REQUESTS.includes(kind)) : findings;
   const past = usePastToggle(relevant);
   const listed = relevant.filter(past.isShown);
   const isHealthy = !cause && troubled.length === 0;
   const error = listing.error ?? report.error;
   const isLoading = !error && !(report.data && listing.data);
-  return (
+  const card = (
     <Card title="Findings" hint={findingsHint(report.data)} actions={past.button}>
       {error && <Notice tone="warn">Findings may be missing: {error.rawMessage}</Notice>}
       {cause && <Cause cause={cause} />}
@@ -105,5 +106,11 @@ export function Diagnosis({ service }: { service: Service }): VNode {
         </p>
       )}
     </Card>
+  );
+  return (
+    <>
+      {card}
+      <Routes routes={routes} />
+    </>
   );
 }

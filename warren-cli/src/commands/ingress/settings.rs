@@ -65,6 +65,10 @@ pub(super) fn describe(spec: &v1::IngressSpec) -> Vec<(&'static str, String)> {
         let user_agents = checks.user_agents.iter().map(|part| format!("user agent {part}"));
         lines.push(("uptime checks", Vec::from_iter(checks.paths.iter().cloned().chain(user_agents)).join(", ")));
     }
+    if let Some(routes) = &spec.routes {
+        let rest = if routes.learn == Some(false) { "none are learned" } else { "others are learned" };
+        lines.push(("routes", Vec::from_iter(routes.declared.iter().map(String::as_str).chain([rest])).join(", ")));
+    }
     lines
 }
 

@@ -9,7 +9,10 @@ use super::{WINDOW, latency};
 use crate::{
     client::ClientArguments,
     output,
-    views::stats::{self, WatchArguments, percentage},
+    views::{
+        routes,
+        stats::{self, WatchArguments, percentage},
+    },
 };
 
 /// Number of services on a live screen, which must leave room for the containers.
@@ -61,6 +64,11 @@ fn table(mut report: v1::GetFindingsResponse, watch: &WatchArguments) -> Vec<Str
     });
     let mut lines = output::render_by_stack(watch.stacks.all_stacks, header, rows);
     lines.extend((report.services.len() > shown).then(|| format!("and {} more", report.services.len() - shown)));
+    for routes in report.services.iter().map(routes::table) {
+        // Not an empty line: scripts find the containers after the only one.
+        lines.extend(routes.first().map(|header| header.replace(|c| c != ' ', "-")));
+        lines.extend(routes);
+    }
     report.gaps.retain(|gap| gap.window.is_none());
     lines.extend(text::gaps(&report.gaps));
     lines

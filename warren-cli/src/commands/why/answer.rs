@@ -44,6 +44,7 @@ pub(super) fn paragraphs(
     if text::has_findings(&facts.report, detail) {
         paragraphs.push(report::findings(&facts.report, detail));
     }
+    paragraphs.push(report::routes(&facts.report, detail));
     paragraphs.push(report::incidents(&facts.report, detail));
     match left_out.len() {
         0 => {}

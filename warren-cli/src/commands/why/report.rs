@@ -9,7 +9,7 @@ use crate::{
     compat,
     error::Error,
     output::{self, Format, say},
-    views::stats,
+    views::{routes, stats},
 };
 
 pub(super) async fn fetch(
@@ -37,7 +37,7 @@ pub(super) async fn show(
         output::document(&report.evidence);
     } else if !output::print_structured(format, &report)? {
         let mut paragraphs = causes(&report);
-        paragraphs.extend([findings(&report, detail), incidents(&report, detail)]);
+        paragraphs.extend([findings(&report, detail), routes(&report, detail), incidents(&report, detail)]);
         print(&paragraphs);
     }
     Ok(())
@@ -64,6 +64,11 @@ pub(super) fn causes(report: &v1::GetFindingsResponse) -> Vec<Vec<String>> {
 
 pub(super) fn findings(report: &v1::GetFindingsResponse, detail: Detail) -> Vec<String> {
     printable(&text::findings(report, detail))
+}
+
+/// Lists the routes of the service that was asked for, if all is asked for.
+pub(super) fn routes(report: &v1::GetFindingsResponse, detail: Detail) -> Vec<String> {
+    if detail == Detail::All { report.services.iter().flat_map(routes::table).collect() } else { Vec::new() }
 }
 
 /// Names the last incident of each service. Beside a cause, an incident that has ended is left out unless all is asked

@@ -109,9 +109,11 @@ struct ComplaintKey {
 impl RelatedComplaint {
     /// Whether the deployed service, which has this qualified name, may be the cause.
     fn points_to(&self, service: &str, symptoms: OwnSymptoms) -> bool {
+        // Counts over all requests cannot show that a rare route works.
+        let may_be_worse = symptoms.may_be_worse || self.complaint.is_of_route;
         match (&self.complaint.culprit, self.relation) {
-            (Some(culprit), _) => culprit == service && symptoms.may_be_worse,
-            (None, Relation::Deployed) => symptoms.may_be_worse,
+            (Some(culprit), _) => culprit == service && may_be_worse,
+            (None, Relation::Deployed) => may_be_worse,
             // A response may be wrong in ways that only its caller sees. But a delay would show at the service too.
             (None, Relation::Caller) => !self.complaint.has_waits || symptoms.may_delay,
             (None, Relation::DisturbedCaller) => false,

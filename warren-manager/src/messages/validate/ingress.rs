@@ -1,5 +1,7 @@
 //! Validation of an ingress's spec.
 
+mod monitoring;
+
 use std::{
     collections::{BTreeMap, HashSet},
     net::IpAddr,
@@ -370,6 +372,7 @@ fn only_connections(spec: &v1::IngressSpec, why: &str, faults: &mut Faults) {
         backend_protocol,
         tcp: _,
         uptime_checks,
+        routes,
     } = spec;
     let settings = [
         ("request_headers", request_headers.is_some()),
@@ -390,6 +393,7 @@ fn only_connections(spec: &v1::IngressSpec, why: &str, faults: &mut Faults) {
         ("pause", pause.is_some()),
         ("backend_protocol", *backend_protocol != 0),
         ("uptime_checks", uptime_checks.is_some()),
+        ("routes", routes.is_some()),
     ];
     for (name, _) in settings.into_iter().filter(|(_, is_set)| *is_set) {
         faults.take(invalid(format!("spec.{name}"), why))
@@ -643,29 +647,6 @@ fn rate_limit(rate: &v1::RateLimit) -> Result<(), Invalid> {
     rate.key.as_ref().map_or(Ok(()), |key| hash_key("spec.rate_limit.key", key))
 }
 
-fn uptime_checks(checks: &v1::UptimeChecks) -> Result<(), Invalid> {
-    if !(1..=MAX_ENTRIES).contains(&(checks.paths.len() + checks.user_agents.len())) {
-        return invalid("spec.uptime_checks", format!("must have 1 to {MAX_ENTRIES} paths and user agents"));
-    }
-    for (i, stated) in checks.paths.iter().enumerate() {
-        let field = format!("spec.uptime_checks.paths[{i}]");
-        if stated.contains('*') {
-            return invalid(field, format!("{stated:?} is a pattern, but paths are compared as a whole"));
-        }
-        let normal = path(field.clone(), stated)?;
-        if normal != *stated {
-            return invalid(field, format!("{stated:?} would never match: write {normal:?}"));
-        }
-    }
-    for (i, part) in checks.user_agents.iter().enumerate() {
-        if part.trim().is_empty() || part.len() > MAX_PATH {
-            let why = format!("must be a part of the header User-Agent, like UptimeRobot, of at most {MAX_PATH} bytes");
-            return invalid(format!("spec.uptime_checks.user_agents[{i}]"), why);
-        }
-    }
-    Ok(())
-}
-
 fn policy(spec: &v1::IngressSpec, faults: &mut Faults) {
     faults.take(headers("spec.request_headers", spec.request_headers.as_ref()));
     faults.take(headers("spec.response_headers", spec.response_headers.as_ref()));
@@ -688,7 +669,8 @@ fn policy(spec: &v1::IngressSpec, faults: &mut Faults) {
         faults.take(secret.map_err(|it| Invalid::new("spec.basic_auth_secret", it.why)));
     }
     faults.take(balancing(spec));
-    faults.take(spec.uptime_checks.as_ref().map_or(Ok(()), uptime_checks));
+    faults.take(spec.uptime_checks.as_ref().map_or(Ok(()), monitoring::uptime_checks));
+    faults.take(spec.routes.as_ref().map_or(Ok(()), monitoring::routes));
     if v1::BackendProtocol::try_from(spec.backend_protocol).is_err() {
         faults.take(invalid("spec.backend_protocol", format!("{} is not known", spec.backend_protocol)))
     }

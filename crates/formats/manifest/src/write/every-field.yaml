@@ -138,6 +138,7 @@ spec:
   hashKey: {cookie: session}
   preferSameNode: true
   uptimeChecks: {paths: [/healthz], userAgents: [UptimeRobot]}
+  routes: {declared: [/users/*/orders], learn: false}
   backendProtocol: h2c
   rateLimit: {requestsPerSecond: 5, burst: 9, key: {header: X-Api-Key}}
   retry: {codes: [502, 503], attempts: 2, backoff: 50ms}

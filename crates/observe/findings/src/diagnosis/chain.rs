@@ -12,7 +12,7 @@
 //!
 //! | kind | what shows |
 //! |---|---|
-//! | `Requests`, `Rejections` | a fault of the service's own requests, its *symptom* |
+//! | `Requests`, `Rejections` | a fault of the service's own requests, its *symptom*; or of one of its routes |
 //! | `Calls` | most of its calls to a peer fail or hang, although its clients notice nothing |
 //! | `Stalled` | a worker has stopped its calls |
 //! | `NoContainer` | it has lost all its containers, so that nothing counts its requests |
@@ -31,6 +31,7 @@ use crate::{
     clock::Seconds,
     evidence::Symptom,
     fault::FaultKind,
+    routes::{FaultyRoute, are_minority},
     signals::{Departure, Measure},
 };
 
@@ -49,6 +50,8 @@ pub(super) struct Chain<'a> {
     pub(super) kind: CauseKind,
     /// `None` if the service's clients notice nothing of it.
     pub(super) symptom: Option<Symptom<'a>>,
+    /// Set if the symptom is that of one route.
+    pub(super) route: Option<&'a str>,
     pub(super) departure: Departure,
     /// From that service to the culprit, which may be outside. Never empty.
     pub(super) services: Vec<&'a str>,
@@ -67,8 +70,8 @@ pub(super) struct Chain<'a> {
 /// Returns the chains that begin at a service: first those that explain its symptom, then those behind a fallback.
 pub(super) fn chains<'a>(view: View<'a>, service: Service<'a>) -> Vec<Chain<'a>> {
     let mut chains = Vec::new();
-    if let Some(symptom) = view.symptom(service) {
-        continue_at(view, service, Chain::of_symptom(view, service, symptom), &mut chains);
+    if let Some(first) = Chain::of_requests(view, service) {
+        continue_at(view, service, first, &mut chains);
         chains.iter_mut().for_each(|chain| chain.begin_with_peer(view, service));
     }
 
@@ -170,6 +173,27 @@ impl<'a> Chain<'a> {
         if self.services.len() >= MAX_LENGTH { Vec::new() } else { suspects(view, service, self.harm, &self.services) }
     }
 
+    /// Begins with the service's symptom, or with that of a route if users notice only that.
+    fn of_requests(view: View<'a>, service: Service<'a>) -> Option<Self> {
+        let overall = view.symptom(service).map(|symptom| Self::of_symptom(view, service, symptom));
+        if overall.as_ref().is_some_and(|overall| overall.is_noticeable) {
+            return overall;
+        }
+        let is_rare =
+            |route: &FaultyRoute<'_>| are_minority(service.signals, &[*route], route.symptom.fault.departure.onset);
+        let Some(FaultyRoute { name, symptom }) = view.faulty_routes(service).into_iter().find(is_rare) else {
+            return overall;
+        };
+        let is_incident = symptom.fault.severity >= Severity::Warning;
+
+        // A route has so few requests that two delays in a row look like one. Those of all routes date it better.
+        let is_slow = |symptom: Option<Symptom<'_>>| symptom.is_some_and(|symptom| !symptom.fault.fails());
+        match overall.filter(|overall| is_slow(overall.symptom) && is_slow(Some(symptom))) {
+            Some(overall) => Some(Self { is_noticeable: true, is_incident, ..overall }),
+            None => Some(Self { route: Some(name), is_incident, ..Self::of_symptom(view, service, symptom) }),
+        }
+    }
+
     fn of_symptom(view: View<'a>, service: Service<'a>, symptom: Symptom<'a>) -> Self {
         let fault = symptom.fault;
         let kind = if fault.kind == FaultKind::Rejecting { CauseKind::Rejections } else { CauseKind::Requests };
@@ -219,6 +243,7 @@ impl<'a> Chain<'a> {
         Self {
             kind,
             symptom: None,
+            route: None,
             departure,
             services: vec![service.name],
             suspect: None,

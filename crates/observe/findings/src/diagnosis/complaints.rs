@@ -54,10 +54,15 @@ fn complaint(view: View<'_>, service: Service<'_>, chain: &Chain<'_>) -> Option<
         None => may_come_from_delay && culprit::condition(view, service, chain.harm).is_some(),
     };
 
+    let place = chain.route.map(|route| format!(" at {route}")).unwrap_or_default();
     let figures = if fails {
-        format!("{} failed, usually {}", percent(counts.failed_share().into()), percent(usual.failed_share.into()))
+        format!(
+            "{} failed{place}, usually {}",
+            percent(counts.failed_share().into()),
+            percent(usual.failed_share.into())
+        )
     } else {
-        format!("they took {}, usually {}", seconds(counts.mean().into()), seconds(usual.mean.into()))
+        format!("they took {}{place}, usually {}", seconds(counts.mean().into()), seconds(usual.mean.into()))
     };
     Some(Complaint {
         service: service.name.to_owned(),
@@ -67,6 +72,7 @@ fn complaint(view: View<'_>, service: Service<'_>, chain: &Chain<'_>) -> Option<
         last: view.evidence.unix_time(chain.departure.last),
         is_serious: chain.is_incident,
         failure_rise: fails.then(|| (counts.failed_share() - usual.failed_share).into()),
+        is_of_route: fails && chain.route.is_some(),
         has_waits,
         figures,
     })

@@ -26,6 +26,7 @@ use crate::{
     evidence::Symptom,
     fault::FaultKind,
     judge::Vantage,
+    routes::are_minority,
     rules,
     signals::{Counts, Measure, Track},
     text::{mean_time, number, percent, seconds, time_of_day},
@@ -33,6 +34,9 @@ use crate::{
 
 /// The number of unreadable peers that are named. More would not fit into a line.
 const MAX_UNREADABLE_PEERS: usize = 3;
+
+/// The number of routes that are named. If more have the fault, what they share says more, and that is the reason.
+const MAX_ROUTES: usize = 2;
 
 /// The part of a delay below which a peer's own time clears it. The rest is spent on the way.
 const MAX_PORTION_OF_SOUND_PEER: f32 = 0.25;
@@ -67,8 +71,8 @@ pub(super) fn cause(view: View<'_>, path: &[&str], chain: &Chain<'_>) -> v1::Roo
         suspect.edge.subject.clone_into(last);
     }
 
-    // These figures are about the service that was asked for, so a fault of a peer has none.
-    let own_symptom = chain.symptom.filter(|_| path.len() == 1);
+    // These figures are about the service that was asked for, so a fault of a peer or of one route has none.
+    let own_symptom = chain.symptom.filter(|_| path.len() == 1 && chain.route.is_none());
     let figures = own_symptom.map(|symptom| view.evidence.to_proto(path[0], &symptom.fault)).unwrap_or_default();
 
     let Ending { reason, remark, replica, unreadable_peers } = sentence.ending();
@@ -114,17 +118,44 @@ impl Sentence<'_> {
 
         let counts = symptom.fault.counts;
         let share = percent(counts.failed_share().into());
-        let requests =
-            if self.has_other_clients(symptom) { "its requests through the ingress" } else { "its requests" };
+        let requests = match self.chain.route {
+            Some(route) => format!("its requests to {route}"),
+            None if self.has_other_clients(symptom) => "its requests through the ingress".to_owned(),
+            None => "its requests".to_owned(),
+        };
         let because = reason.map(|reason| format!(" because {reason}")).unwrap_or_default();
-        match symptom.fault.kind {
-            FaultKind::Slow => format!("{name} is slow {since} ({}){because}", self.time(symptom.track, counts)),
-            FaultKind::Rejecting => format!("{name} rejects {share} of its requests {since}{because}"),
-            FaultKind::Failing if counts.is_mostly_unanswered() => {
-                format!("{name} leaves {share} of {requests} unanswered {since}{because}")
-            }
-            FaultKind::Failing => format!("{name} fails {share} of {requests} {since}{because}"),
+        let routes = self.routes(symptom);
+        if symptom.fault.kind == FaultKind::Slow {
+            let place = self.chain.route.map(|route| format!(" at {route}")).unwrap_or_default();
+            let routes = routes.map(|routes| format!("; {routes}")).unwrap_or_default();
+            return format!("{name} is slow{place} {since} ({}{routes}){because}", self.time(symptom.track, counts));
         }
+
+        let routes = routes.map(|routes| format!(" ({routes})")).unwrap_or_default();
+        match symptom.fault.kind {
+            FaultKind::Rejecting => format!("{name} rejects {share} of its requests {since}{because}"),
+            _ if counts.is_mostly_unanswered() => {
+                format!("{name} leaves {share} of {requests} unanswered {since}{routes}{because}")
+            }
+            _ => format!("{name} fails {share} of {requests} {since}{routes}{because}"),
+        }
+    }
+
+    /// Says at which routes a service's symptom shows, like "100 % at /checkout", if they are few and the others are well.
+    fn routes(&self, Symptom { fault, .. }: Symptom<'_>) -> Option<String> {
+        let service = self.view.service(self.chain.services[0]).filter(|_| self.chain.route.is_none())?;
+        let mut routes = self.view.faulty_routes(service);
+        routes.retain(|route| route.symptom.fault.fails() == fault.fails());
+        if !(1..=MAX_ROUTES).contains(&routes.len()) || !are_minority(service.signals, &routes, fault.departure.onset) {
+            return None;
+        }
+        let figures = routes.iter().map(|route| {
+            let counts = route.symptom.fault.counts;
+            let figure =
+                if fault.fails() { percent(counts.failed_share().into()) } else { seconds(counts.mean().into()) };
+            format!("{figure} at {}", route.name)
+        });
+        Some(Vec::from_iter(figures).join(", "))
     }
 
     /// Whether a fault is at the ingress, although most of the service's requests come from elsewhere.

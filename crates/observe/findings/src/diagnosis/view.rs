@@ -12,6 +12,7 @@ use crate::{
     clock::{Moment, STEP, Seconds},
     evidence::{Evidence, Symptom},
     judge,
+    routes::{FaultyRoute, faulty_routes},
     signals::{Departure, Measure, ServiceSignals, Track, Usual},
 };
 
@@ -106,6 +107,11 @@ impl<'a> View<'a> {
     pub(super) fn symptom(self, service: Service<'a>) -> Option<Symptom<'a>> {
         let moment = self.evidence.moment();
         Symptom::worst(service.signals, |track, vantage| judge::judge(track, self.usual(track), vantage, moment))
+    }
+
+    /// Returns the routes of a service that are noticeably worse than usual, the worst first.
+    pub(super) fn faulty_routes(self, service: Service<'a>) -> Vec<FaultyRoute<'a>> {
+        if self.knows_past { faulty_routes(service.signals, self.evidence.moment()) } else { Vec::new() }
     }
 
     pub(super) fn failing_since(self, track: &Track) -> Option<Departure> {

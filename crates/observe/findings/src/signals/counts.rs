@@ -12,7 +12,7 @@ use warren_proto::v1;
 
 /// Saved evidence has them as an array, in the order of the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(into = "[f32; 7]")]
+#[serde(into = "[f32; 9]")]
 pub(crate) struct Counts {
     /// Operations.
     pub(crate) all: f32,
@@ -28,6 +28,11 @@ pub(crate) struct Counts {
     /// Those with an error that applications expect, like 404.
     #[serde(default)]
     pub(crate) rejected: f32,
+    /// The timed ones that were [long](warren_measurements::limits::LONG), and their time.
+    #[serde(default)]
+    pub(crate) long: f32,
+    #[serde(default)]
+    pub(crate) long_seconds: f32,
 }
 
 impl Counts {
@@ -78,15 +83,17 @@ impl Counts {
     }
 }
 
-impl From<[f32; 7]> for Counts {
-    fn from([all, unreadable, failed, unanswered, timed, seconds, rejected]: [f32; 7]) -> Self {
-        Self { all, unreadable, failed, unanswered, timed, seconds, rejected }
+impl From<[f32; 9]> for Counts {
+    fn from([all, unreadable, failed, unanswered, timed, seconds, rejected, long, long_seconds]: [f32; 9]) -> Self {
+        Self { all, unreadable, failed, unanswered, timed, seconds, rejected, long, long_seconds }
     }
 }
 
-impl From<Counts> for [f32; 7] {
-    fn from(Counts { all, unreadable, failed, unanswered, timed, seconds, rejected }: Counts) -> Self {
-        [all, unreadable, failed, unanswered, timed, seconds, rejected]
+impl From<Counts> for [f32; 9] {
+    fn from(
+        Counts { all, unreadable, failed, unanswered, timed, seconds, rejected, long, long_seconds }: Counts,
+    ) -> Self {
+        [all, unreadable, failed, unanswered, timed, seconds, rejected, long, long_seconds]
     }
 }
 
@@ -94,7 +101,7 @@ impl Add for Counts {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        let [own, other]: [[f32; 7]; 2] = [self.into(), other.into()];
+        let [own, other]: [[f32; 9]; 2] = [self.into(), other.into()];
         std::array::from_fn(|field| own[field] + other[field]).into()
     }
 }

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use warren_measurements::{
     Increase,
+    limits::LONG,
     topic::{FAILED, MAYBE_UNANSWERED, Topic, UNANSWERED, is_readable},
 };
 use warren_proto::v1::ActivitySignal as Signal;
@@ -43,6 +44,8 @@ pub(crate) enum Measure {
     Down,
     /// The calls that have failed for one reason. The subject is the peer, a space, and the reason.
     Reason,
+    /// The requests through the ingress whose route is the subject.
+    Route,
 }
 
 impl Measure {
@@ -52,6 +55,7 @@ impl Measure {
             Signal::Served | Signal::ServedDurations | Signal::RejectedServed => Self::Served,
             Signal::Calls | Signal::CallDurations | Signal::RejectedCalls => Self::Calls,
             Signal::Connects | Signal::ConnectDurations => Self::Connects,
+            Signal::RouteRequests | Signal::RouteDurations => Self::Route,
             Signal::CallErrors => Self::Reason,
             Signal::NameFailures => Self::Name,
             Signal::QueryDurations => Self::Queries,
@@ -97,6 +101,9 @@ impl Measure {
         } else if increase.durations.count() > 0 {
             counts.timed = amount;
             counts.seconds = increase.durations.sum() as f32;
+            let long = increase.durations.above(LONG.into());
+            counts.long = long.count() as f32;
+            counts.long_seconds = long.sum() as f32;
             // Other operations have a counter of their own.
             if self == Self::Queries {
                 counts.all = amount;

@@ -61,6 +61,35 @@ pub(crate) struct Track {
     /// Set while its rejections count as failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     displacement: Option<Displacement>,
+    #[serde(default, skip_serializing_if = "Excuse::is_none")]
+    pub(super) excuse: Excuse,
+}
+
+/// What a signal is read without, because long polls pass through it; see [`super::polls`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Excuse {
+    /// The times of its long operations.
+    pub(super) times: bool,
+    /// The failures of its operations that were not answered in time.
+    pub(super) waits: bool,
+}
+
+impl Excuse {
+    pub(super) fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn apply(self, mut counts: Counts) -> Counts {
+        if self.times {
+            counts.timed -= counts.long;
+            counts.seconds = (counts.seconds - counts.long_seconds).max(0.0);
+        }
+        if self.waits {
+            counts.failed -= counts.unanswered;
+            counts.unanswered = 0.0;
+        }
+        counts
+    }
 }
 
 impl Track {
@@ -93,13 +122,14 @@ impl Track {
         }
     }
 
-    /// Returns some steps, oldest first. Their failures include the rejections that count as such.
+    /// Returns some steps, oldest first. Their failures include the rejections that count as such, and what is excused is
+    /// left out.
     pub(crate) fn steps(
         &self,
         times: impl RangeBounds<Seconds> + Clone,
     ) -> impl DoubleEndedIterator<Item = (Seconds, Counts)> + Clone {
         let steps = self.steps.iter().filter(move |(at, _)| times.contains(at));
-        steps.map(|&(at, counts)| (at, Counts { failed: self.failures(at, counts), ..counts }))
+        steps.map(|&(at, counts)| (at, self.excuse.apply(Counts { failed: self.failures(at, counts), ..counts })))
     }
 
     pub(crate) fn sum(&self, times: impl RangeBounds<Seconds> + Clone) -> Counts {
@@ -111,6 +141,11 @@ impl Track {
         self.steps(..).rev().take_while(|(at, _)| *at >= time).map(|(_, counts)| counts).sum()
     }
 
+    /// Returns the counts from a time on as they were reported.
+    pub(super) fn whole_since(&self, time: Seconds) -> Counts {
+        self.steps.iter().rev().take_while(|(at, _)| *at >= time).map(|(_, counts)| *counts).sum()
+    }
+
     /// Returns the time of the latest step in which an operation has succeeded.
     pub(crate) fn last_success(&self) -> Option<Seconds> {
         let kept = self.steps(..).rfind(|(_, counts)| counts.has_success());
@@ -120,12 +155,12 @@ impl Track {
     /// Whether long times may be those of clients that wait for events, in a protocol that does not tell. Such clients
     /// wait longer when there are fewer events, but no longer in all.
     pub(crate) fn may_be_idle(&self, usual: Option<Usual>, from: Seconds, now: Seconds) -> bool {
-        let counts = self.since(from);
-        if !counts.is_unreadable() {
-            return false;
-        }
-        let Some(usual) = usual else { return true };
+        self.since(from).is_unreadable() && usual.is_none_or(|usual| self.has_usual_load(usual, from, now))
+    }
 
+    /// Whether its operations since a time have taken no longer in all than is usual.
+    pub(crate) fn has_usual_load(&self, usual: Usual, from: Seconds, now: Seconds) -> bool {
+        let counts = self.since(from);
         // The first operation that has ended since then began a mean time earlier.
         let elapsed = now.saturating_sub(from) as f32 + counts.mean();
         counts.seconds < UNUSUAL_FACTOR * usual.load * elapsed

@@ -119,6 +119,19 @@ fn an_incident_counts_if_it_begins_with_the_deployment_lasts_and_has_no_other_cu
 }
 
 #[test]
+fn a_route_that_fails_counts_although_old_and_new_containers_do_alike_over_all_requests() {
+    let mut simulation = Simulation::new(SERVED, GOOD);
+    let outcomes = (1..30).map(|second| {
+        let failing = Complaint { is_serious: true, is_of_route: true, failure_rise: Some(1.0), ..Default::default() };
+        let complaint = Complaint { onset: 3601, last: 3600 + second, ..failing };
+        let related = RelatedComplaint { relation: Relation::Deployed, complaint };
+        simulation.evidence.set_complaints("web", &[related], &simulation.containers, simulation.now);
+        simulation.run(1, GOOD, GOOD)
+    });
+    assert_eq!(outcomes.max(), Some(Worse));
+}
+
+#[test]
 fn the_cause_of_a_callers_delay_does_not_excuse_its_failures() {
     for (failure_rise, is_suspect) in [(None, true), (Some(0.13), false)] {
         let mut simulation = Simulation::new(SERVED, GOOD);

@@ -286,6 +286,11 @@ fn every_invalid_field_is_rejected_and_named() {
         (v1::IngressSpec { prefer_same_node: true, ..hashing(|_| {}) }, "spec.prefer_same_node"),
         (with(|spec| spec.backend_protocol = 9), "spec.backend_protocol"),
         (with(|spec| spec.uptime_checks = Some(Default::default())), "spec.uptime_checks"),
+        (with(|spec| spec.routes.get_or_insert_default().declared.push("/a/:id".into())), "spec.routes.declared[0]"),
+        (
+            with(|spec| spec.routes.get_or_insert_default().declared = vec!["/a/*".into(), "/a/b/c".into()]),
+            "spec.routes.declared[1]",
+        ),
         (
             with(|spec| spec.uptime_checks.get_or_insert_default().paths.push("up".into())),
             "spec.uptime_checks.paths[0]",

@@ -1,0 +1,155 @@
+//! A site whose ingress sends all requests to `web`, which passes them on to `api`.
+
+use warren_measurements::{Baselines, topic};
+
+use super::*;
+
+/// The requests of one route.
+#[derive(Clone, Copy)]
+struct Visits {
+    route: &'static str,
+    /// So many come at once, at this interval.
+    count: u32,
+    every: Seconds,
+    milliseconds: u64,
+    fails: bool,
+}
+
+/// The time of a request that never ends.
+const HANGS: u64 = 600_000;
+const PAGES: Visits = Visits { route: "/", count: 100, every: 2, milliseconds: 20, fails: false };
+const CHECKOUT: Visits = Visits { route: "/checkout", count: 1, ..PAGES };
+const POLLS: Visits = Visits { route: "/events", count: 2, every: 12, milliseconds: 12_000, fails: false };
+const FEW_PAGES: Visits = Visits { count: 4, ..PAGES };
+
+struct Site {
+    /// From when the kernel counts a request as unanswered.
+    patience_ms: u64,
+    signals: Signals,
+    now: Seconds,
+    has_had_incident: bool,
+}
+
+impl Default for Site {
+    fn default() -> Self {
+        Self { patience_ms: 10_000, signals: Signals::default(), now: 0, has_had_incident: false }
+    }
+}
+
+impl Site {
+    fn run(mut self, seconds: Seconds, visits: &[Visits]) -> Self {
+        for _ in 0..seconds / 2 {
+            for visits in
+                visits.iter().filter(|visits| self.now.is_multiple_of(visits.every)).copied().collect::<Vec<_>>()
+            {
+                self.add(visits);
+            }
+            self.now += 2;
+            if self.signals.is_due(self.now) {
+                self.signals.learn(self.now, 2);
+            }
+            let has_incident = Diagnosis::new(&self.evidence(), None).troubled().any(|(_, last)| last.is_some());
+            self.has_had_incident |= has_incident;
+        }
+        self
+    }
+
+    fn add(&mut self, Visits { route, count, milliseconds, fails, .. }: Visits) {
+        let (code, result) = if fails { ("500", "failed") } else { ("200", "ok") };
+        let in_kernel = if milliseconds > self.patience_ms { "unanswered" } else { result };
+        let labels = [("peer", "api"), ("protocol", "http"), ("result", in_kernel)];
+        let times = [(count, milliseconds)];
+        let mut series = vec![
+            ("web", counter("ingress_responses", &[("code", code)], count)),
+            ("web", durations("ingress_upstream", &[], &times)),
+            ("web", counter("ingress_route_requests", &[("route", route), ("result", result)], count)),
+            ("web", durations("ingress_route", &[("route", route)], &times)),
+            ("web", counter("tcp_requests", &labels, count)),
+            ("web", durations("tcp_request", &labels[..1], &times)),
+        ];
+        for server in ["web", "api"] {
+            series.push((server, counter("container_requests", &labels[1..], count)));
+            series.push((server, durations("container_request", &[], &times)));
+        }
+        if milliseconds == HANGS {
+            series.retain(|(_, series)| !series.metric.ends_with("_seconds"));
+        }
+        for (service, series) in series {
+            let signal = topic::signal(series.metric).unwrap();
+            let increase = Baselines::default().increase(&series, true, Duration::ZERO).unwrap();
+            let topic = topic::Topic::new(signal, &series.labels);
+            self.signals.of(service.to_owned()).add(self.now, signal, &topic, &increase);
+        }
+    }
+
+    fn evidence(&self) -> Evidence<'_> {
+        Evidence { signals: Cow::Borrowed(&self.signals), now: self.now, has_stacks: true, ..Default::default() }
+    }
+
+    fn why(&self) -> String {
+        Diagnosis::new(&self.evidence(), None).cause("web").map(|cause| cause.message).unwrap_or_default()
+    }
+}
+
+#[test]
+fn a_rare_route_that_fails_has_a_cause_and_an_incident_although_its_service_has_no_fault() {
+    let site = Site::default().run(60, &[PAGES, CHECKOUT]).run(30, &[PAGES, Visits { fails: true, ..CHECKOUT }]);
+    assert!(
+        site.why().starts_with("web fails 100 % of its requests to /checkout since 00:01:00 UTC"),
+        "{}",
+        site.why()
+    );
+    assert!(site.has_had_incident);
+
+    let evidence = site.evidence();
+    assert_eq!(evidence.fault_of_requests("web"), None);
+    let severities = evidence.routes("web").into_iter().map(|route| route.fault.map(|fault| fault.severity()));
+    assert_eq!(Vec::from_iter(severities), [None, Some(v1::Severity::Warning)]);
+    assert!(complaints(&evidence, "web")[0].is_of_route);
+}
+
+#[test]
+fn the_fault_of_a_service_names_the_route_that_has_it() {
+    let why = |checkout| Site::default().run(60, &[FEW_PAGES, CHECKOUT]).run(30, &[FEW_PAGES, checkout]).why();
+    assert_eq!(
+        why(Visits { fails: true, ..CHECKOUT }),
+        "web fails 20 % of its requests since 00:01:00 UTC (100 % at /checkout) because 20 % of web's requests to api fail"
+    );
+    let slow = why(Visits { milliseconds: 1500, ..CHECKOUT });
+    assert!(slow.contains("; 1.5 s at /checkout) because api takes "), "{slow}");
+}
+
+#[test]
+fn polls_that_begin_end_and_multiply_are_no_incident_anywhere() {
+    let unlearned = Visits { route: "other", ..POLLS };
+    let mut site = Site::default().run(60, &[FEW_PAGES]).run(36, &[FEW_PAGES, unlearned]);
+    for polls in [POLLS, Visits { count: 6, ..POLLS }, Visits { count: 1, every: 30, milliseconds: 30_000, ..POLLS }] {
+        site = site.run(180, &[FEW_PAGES, polls]);
+        assert_eq!(site.why(), "");
+    }
+    assert!(!site.run(180, &[FEW_PAGES]).has_had_incident);
+}
+
+#[test]
+fn polls_hide_no_delay_of_other_routes() {
+    for milliseconds in [300, 3000] {
+        let site =
+            Site::default().run(120, &[FEW_PAGES, POLLS]).run(40, &[Visits { milliseconds, ..FEW_PAGES }, POLLS]);
+        assert!(site.has_had_incident && site.why().contains(" because api takes "), "{}", site.why());
+    }
+}
+
+#[test]
+fn pages_without_a_route_are_slow_as_a_whole_although_a_health_check_is_quick() {
+    let pages = Visits { route: "other", ..FEW_PAGES };
+    let health = Visits { route: "/healthz", count: 1, every: 4, ..PAGES };
+    let site = Site::default().run(60, &[pages, health]).run(40, &[Visits { milliseconds: 8000, ..pages }, health]);
+    assert!(site.has_had_incident);
+}
+
+#[test]
+fn polls_for_which_the_agent_has_learned_to_wait_hide_no_requests_that_hang() {
+    let site = Site { patience_ms: 24_000, ..Site::default() }.run(120, &[FEW_PAGES, CHECKOUT, POLLS]);
+    let site = site.run(22, &[FEW_PAGES, Visits { milliseconds: HANGS, ..CHECKOUT }, POLLS]);
+    assert!(site.why().starts_with("web leaves "), "{}", site.why());
+}
