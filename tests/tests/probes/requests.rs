@@ -1,6 +1,7 @@
 //! The kernel counts and times requests, at the client and at the server.
 
 mod gateways;
+mod reasons;
 mod refused;
 mod streams;
 
@@ -219,6 +220,14 @@ fn requests_to_nginx_are_counted_and_timed_also_under_tls() {
         }
     }
 
+    // No client trusts the certificate, which is not the server's failure.
+    for version in ["--tls-max 1.2", "--tlsv1.3"] {
+        let added =
+            observed.added("tls", || observed.run(&format!("! curl -s --noproxy '*' {version} https://127.0.0.1/")));
+        assert_eq!(added, [[0, 1, 0, 0, 0], [0; 5]], "{version}");
+    }
+    assert_eq!(observed.errors("alert"), 2.0);
+
     // A client that has waited for a CPU has measured that too.
     until("the times are within 10 % of the client's own", || {
         let timed = || ENDS.map(|end| seconds(&observed.world.agent_metrics(), end));
@@ -275,6 +284,7 @@ fn requests_to_postgresql_are_counted_and_logins_only_if_they_fail() {
         observed.expect(&psql("sesame"), "postgresql", [4, 2, 0, 0], 1);
         observed.expect(&psql("wrong"), "postgresql", [0, 1, 0, 0], 0);
     }
+    assert_eq!(["42703", "42601", "28P01"].map(|code| observed.errors(code)), [2.0; 3]);
     let cases = "psycopg-pipeline psycopg-slow-pipeline psycopg-many-rows psycopg-lock-timeout asyncpg-rows";
     observed.expect_errors("postgresql", "databases.py", cases, [10, 0]);
     observed.expect_errors("postgresql", "databases.py", "psycopg-nowait", [0, 10]);
@@ -294,6 +304,7 @@ fn requests_to_mariadb_are_counted_and_logins_only_if_they_fail() {
         observed.expect(&client("shop"), "mysql", [4, 2, 0, 0], 1);
         observed.expect(&client("missing"), "mysql", [0, 1, 0, 0], 0);
     }
+    assert_eq!(["1054", "1064", "1049"].map(|code| observed.errors(code)), [2.0; 3]);
     observed.expect_errors("mysql", "databases.py", "pymysql-columns pymysql-many-rows", [10, 0]);
     observed.expect_errors("mysql", "databases.cjs", "mysql2-execute mysql2-prepare", [10, 0]);
 }

@@ -412,3 +412,34 @@ fn a_single_call_that_hangs_is_told_if_no_other_is_answered() {
     assert_eq!(why(&WELL[..1]).as_deref(), Some("since 00:00:58 UTC, api's requests to db hang"));
     assert_eq!(why(&WELL), None);
 }
+
+#[test]
+fn a_server_that_admits_no_more_clients_is_told_with_its_code_and_the_client_that_holds_its_connections() {
+    let mut shop = Shop::new(2).run(60, &[WELL[0], WELL[1], ("reports", "db", "redis", "ok", 5)]);
+    let labels = [("peer", "db"), ("code", "1040"), ("meaning", topic::TOO_MANY_CONNECTIONS)];
+    let errors = counter("tcp_request_errors", &labels, 16);
+    let increase = Baselines::default().increase(&errors, true, Duration::ZERO).unwrap();
+    for _ in 0..10 {
+        let topic = topic::Topic::new(v1::ActivitySignal::CallErrors, &errors.labels);
+        shop.signals.of("api".to_owned()).add(shop.now, topic.signal, &topic, &increase);
+        shop = shop.run(2, &DB_FAILS);
+    }
+
+    let held = |amount| {
+        vec![v1::Finding {
+            kind: v1::FindingKind::OpenConnections.into(),
+            subject: "db".into(),
+            amount,
+            ..Default::default()
+        }]
+    };
+    let findings = [("api".to_owned(), held(200.0)), ("reports".to_owned(), held(1300.0))].into();
+    let evidence = Evidence { findings, ..shop.evidence() };
+    let diagnosis = Diagnosis::new(&evidence, None);
+    let message = diagnosis.cause("api").unwrap().message;
+    assert!(
+        message.ends_with("to db fail: too many connections (1040); reports holds the most connections"),
+        "{message}"
+    );
+    assert_eq!(diagnosis.findings("reports", held(1300.0)), []);
+}
