@@ -456,7 +456,9 @@ impl Proxy {
             progress.restart(began);
             let is_clients_turn: &(dyn Fn() -> bool + Sync) = &|| progress.is_clients_turn();
             let is_clients_turn = outgoing.upload.is_some().then_some(is_clients_turn);
-            let unanswered = endpoint.tally().begin(began, is_clients_turn, &mut exchange.is_abandoned);
+            let times_of_route = || self.metrics.routes.times(&route.policy.routes, &target.service, &exchange.path);
+            let unanswered =
+                endpoint.tally().begin(began, is_clients_turn, &times_of_route, &mut exchange.is_abandoned);
             let sent = if outgoing.is_h2 {
                 let sent = progress.response(pin!(endpoint.send_h2(request))).await;
                 sent.map(|sent| sent.map(|(response, stream)| (response, Some(stream), None)))

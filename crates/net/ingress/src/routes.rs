@@ -11,6 +11,7 @@ use std::{
 
 use http::StatusCode;
 use warren_histogram::Histogram;
+use warren_measurements::Distribution;
 use warren_proto::v1;
 use warren_routing::{RouteLearner, has_route};
 use warren_telemetry::{Measurement, Series, exponential};
@@ -84,7 +85,7 @@ impl ServiceSettings {
 impl RouteMetrics {
     /// Counts a request of an ingress with these settings.
     pub(crate) fn add(&self, settings: &v1::RouteSettings, request: &EndedRequest<'_>) {
-        let declared = settings.declared.iter().find(|route| has_route(request.path, route));
+        let declared = declared_route(settings, request.path);
         let learns = settings.learn.unwrap_or(true);
         if settings.declared.is_empty() && !learns {
             return;
@@ -98,7 +99,7 @@ impl RouteMetrics {
         // A response of the ingress itself, like a redirect to HTTPS, says nothing about a path.
         let is_success = request.upstream.is_some() && request.status.as_u16() < 400;
         let route = match declared {
-            Some(declared) => Some(declared.as_str()),
+            Some(declared) => Some(declared),
             None if learns => {
                 if is_success {
                     learner.learn(request.path);
@@ -124,6 +125,14 @@ impl RouteMetrics {
         } else {
             other.add(request);
         }
+    }
+
+    /// Returns the times of a path's route, if it has one.
+    pub(crate) fn times(&self, settings: &v1::RouteSettings, service: &str, path: &str) -> Option<Distribution> {
+        let services = self.lock();
+        let RoutedService { learner, routes, .. } = services.by_name.get(service)?;
+        let route = declared_route(settings, path).or_else(|| learner.route(path))?;
+        Some((&routes.get(route)?.upstream).into())
     }
 
     /// Forgets the services whose settings have changed. That may have been done to get rid of a learned route.
@@ -158,6 +167,10 @@ impl RouteMetrics {
         // Every change leaves the counts consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn declared_route<'a>(settings: &'a v1::RouteSettings, path: &str) -> Option<&'a str> {
+    settings.declared.iter().map(String::as_str).find(|route| has_route(path, route))
 }
 
 // === impl RouteCounts ===
@@ -230,6 +243,14 @@ mod tests {
             }
             assert_eq!(Vec::from_iter(routes(&metrics)), expected);
         }
+    }
+
+    #[test]
+    fn a_path_has_the_times_of_its_route() {
+        let (metrics, settings) = (RouteMetrics::default(), v1::RouteSettings::default());
+        visit(&metrics, &settings, "web", "/cart/1", 200);
+        let times = ["/cart/2", "/events"].map(|path| metrics.times(&settings, "web", path));
+        assert_eq!(times.map(|times| times.is_some_and(|times| times.count() > 0)), [true, false]);
     }
 
     #[test]

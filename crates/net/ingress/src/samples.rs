@@ -32,6 +32,8 @@ pub(crate) struct Unanswered<'a> {
     began: Instant,
     /// For a request with a body: whether the container waits for the rest of it.
     is_clients_turn: Option<&'a (dyn Fn() -> bool + Sync)>,
+    /// Returns the times of its route, if it has one.
+    times_of_route: &'a (dyn Fn() -> Option<Distribution> + Sync),
     /// Set if the client gives up through the container's fault.
     is_abandoned: &'a mut bool,
 }
@@ -106,10 +108,11 @@ impl Tally {
         &'a self,
         began: Instant,
         is_clients_turn: Option<&'a (dyn Fn() -> bool + Sync)>,
+        times_of_route: &'a (dyn Fn() -> Option<Distribution> + Sync),
         is_abandoned: &'a mut bool,
     ) -> Unanswered<'a> {
         self.totals().open += u64::from(is_clients_turn.is_none());
-        Unanswered { tally: self, began, is_clients_turn, is_abandoned }
+        Unanswered { tally: self, began, is_clients_turn, times_of_route, is_abandoned }
     }
 
     /// Counts a request whose response began after `took`.
@@ -136,12 +139,22 @@ impl Totals {
 
     /// Counts a request whose client has given up, and returns whether that is a failure. The waits of impatient clients
     /// add up until the container answers; those at the same time, like the requests of one page, count once.
-    fn give_up(&mut self, began: Instant, now: Instant) -> bool {
-        let uncounted_since = self.given_up_at.replace(now).map_or(began, |previous| previous.max(began));
-        self.waited_in_vain += now - uncounted_since;
+    fn give_up(&mut self, began: Instant, now: Instant, route: Option<&Distribution>) -> bool {
+        let waited = now - began;
+        let quantile =
+            |times: &Distribution, quantile| Duration::from_secs_f64(times.quantile(quantile).unwrap_or(0.0));
+
         // Visitors leave a site with long polls in the middle of one.
-        let usual = Duration::from_secs_f64(self.latencies.quantile(0.99).unwrap_or(0.0));
-        let has_failed = self.waited_in_vain.max(now - began) >= PATIENCE.max(usual);
+        let has_failed = if let Some(polls) = route.filter(|route| quantile(route, 0.5) > PATIENCE) {
+            waited >= quantile(polls, 0.99)
+        } else {
+            let uncounted_since = self.given_up_at.replace(now).map_or(began, |previous| previous.max(began));
+            self.waited_in_vain += now - uncounted_since;
+            // The container's times include the polls of other routes, and the route's the troubles of earlier containers.
+            let of_container = quantile(&self.latencies, 0.99);
+            let usual = route.map_or(of_container, |route| quantile(route, 0.99).min(of_container));
+            self.waited_in_vain.max(waited) >= PATIENCE.max(usual)
+        };
         self.count(has_failed);
         has_failed
     }
@@ -157,10 +170,11 @@ impl Unanswered<'_> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
+        let route = (self.times_of_route)();
         let mut totals = self.tally.totals();
         totals.open -= u64::from(self.is_clients_turn.is_none());
-        *self.is_abandoned =
-            !self.is_clients_turn.is_some_and(|check| check()) && totals.give_up(self.began, Instant::now());
+        *self.is_abandoned = !self.is_clients_turn.is_some_and(|check| check())
+            && totals.give_up(self.began, Instant::now(), route.as_ref());
     }
 }
 
@@ -172,13 +186,39 @@ mod tests {
     fn giving_up_is_a_failure_after_a_second_without_a_response() {
         let (tally, start) = (Tally::default(), Instant::now());
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
-        let fails = |(from, to)| tally.totals().give_up(at(from), at(to));
+        let fails = |(from, to)| tally.totals().give_up(at(from), at(to), None);
         assert_eq!([(0, 400); 6].map(fails), [false; 6], "a visitor closes a tab");
         assert_eq!([(500, 900), (1000, 1400)].map(fails), [false, true], "the container hangs");
         tally.answered(StatusCode::OK, Duration::ZERO);
         assert_eq!([(2000, 2400), (0, 2500)].map(fails), [false, true]);
         tally.answered(StatusCode::OK, Duration::from_secs(25));
         assert!(!fails((3000, 20_000)), "a long poll");
+    }
+
+    /// Returns the times of requests that have taken so many milliseconds.
+    fn times(milliseconds: &[u64]) -> Distribution {
+        let mut histogram = warren_histogram::Histogram::EMPTY;
+        milliseconds.iter().for_each(|time| histogram.observe(time * 1_000_000));
+        (&histogram).into()
+    }
+
+    #[test]
+    fn polls_excuse_only_the_waits_of_their_own_route() {
+        let (tally, start) = (Tally::default(), Instant::now());
+        let (page, poll) = (&times(&[20]), &times(&[25_000]));
+        tally.answered(StatusCode::OK, Duration::from_secs(25));
+        let fails = |(from, to, route)| {
+            let at = |milliseconds| start + Duration::from_millis(milliseconds);
+            tally.totals().give_up(at(from), at(to), Some(route))
+        };
+        assert_eq!([(0, 20_000, poll), (19_900, 20_000, page)].map(fails), [false; 2], "a visitor closes a tab");
+        assert_eq!([(20_000, 25_000, page), (20_000, 50_000, poll)].map(fails), [true; 2], "the container hangs");
+    }
+
+    #[test]
+    fn an_earlier_delay_of_a_route_excuses_no_new_container() {
+        let (route, start) = (times(&[20, 20, 20, 30_000]), Instant::now());
+        assert!(Tally::default().totals().give_up(start, start + Duration::from_secs(10), Some(&route)));
     }
 
     #[test]
