@@ -11,6 +11,7 @@
 //! - A level that has lasted for an hour begins to become the usual one.
 
 mod counts;
+mod excuse;
 mod measure;
 mod onset;
 mod polls;

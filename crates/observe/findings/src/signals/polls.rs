@@ -5,12 +5,15 @@
 //!
 //! 1. The *long* requests of a service's routes are counted. Those of a route that usually takes long are *expected*. So are
 //!    those of a new route, as long as they are fewer than the quick requests of the known routes.
-//! 2. A signal that has at least half as many long operations *carries* them: the service's own requests, its calls to a
-//!    peer, the requests of that peer, and so on.
-//! 3. Such a signal is read without the times of its long operations, unless it has more than are expected: then some are
-//!    trouble. If they were counted as unanswered, it is also read without these failures.
+//! 2. They may reach each peer to which the service has long calls, the peers of that one, and so on.
+//! 3. The requests and calls of these services are read without the times of their long operations. If those were counted
+//!    as unanswered, they are also read without these failures.
+//! 4. If a signal has more long operations than are expected, or they take as long as the unexpected ones, some are
+//!    trouble. While that lasts, it loses only the polls' share of the times.
 //!
 //! The routes themselves are always read whole, and each is compared with its own usual time.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use warren_measurements::{
     limits::{LONG, SEVERAL},
@@ -18,8 +21,11 @@ use warren_measurements::{
 };
 use warren_spec::Stack;
 
-use super::{Counts, Measure, ServiceSignals, Signals, Track, track::Excuse};
-use crate::clock::Seconds;
+use super::{
+    Counts, Measure, ServiceSignals, Signals, Track,
+    excuse::{Excuse, Mixture},
+};
+use crate::clock::{ROUND, STEP, Seconds};
 
 /// The seconds over which long requests are counted: two of the usual 30 s of a poll.
 const WINDOW: Seconds = 60;
@@ -27,112 +33,153 @@ const WINDOW: Seconds = 60;
 /// The factor by which two counts of the same requests may differ. Nodes report at different times.
 const MARGIN: f32 = 1.1;
 
+/// The factor by which unanswered polls may outnumber those that have ended: as many may still go on.
+const WITH_OPEN_POLLS: f32 = 2.0;
+
 /// The most long requests without a route that are expected. A poll gets a route after five on each node, so more than
 /// those of two nodes are pages that have become slow.
 const MAX_UNLEARNED: f32 = 12.0;
 
-/// The most services through which long requests are followed: proxies in a row. It also ends a circle of calls.
-const MAX_DEPTH: usize = 4;
+/// The seconds without a long request of a quick route that end their trouble.
+const MAX_PAUSE: Seconds = 2 * ROUND;
 
-/// The long requests that have come through the ingress.
-#[derive(Clone, Copy, Debug)]
-struct LongRequests {
-    /// The time from which they are counted.
-    since: Seconds,
-    expected: f32,
-    /// Those of routes that usually are quick.
-    unexpected: f32,
-}
-
-/// A signal that carries long requests.
-struct Carrier {
-    service: String,
-    measure: Measure,
-    subject: String,
-    excuse: Excuse,
+/// The routes of the ingress whose requests may reach a service.
+#[derive(Debug, Default)]
+struct Routes<'a> {
+    /// Those whose long requests are expected.
+    polled: Vec<&'a Track>,
+    /// Those that usually are quick.
+    quick: Vec<&'a Track>,
 }
 
 impl Signals {
     /// Says anew which signals are read without their long operations.
     pub(super) fn excuse_long_requests(&mut self, now: Seconds) {
-        let mut carriers = Vec::new();
-        for (name, service) in &self.services {
-            if let Some(long) = LongRequests::of(service, now.saturating_sub(WINDOW)) {
-                self.find_carriers(name, long, 0, &mut carriers);
-            }
-        }
-
+        let excuses = self.excuses(now);
         for tracks in self.services.values_mut().flat_map(|service| service.tracks.values_mut()) {
             tracks.values_mut().for_each(|track| track.excuse = Excuse::default());
         }
-        for Carrier { service, measure, subject, excuse } in carriers {
+        for (service, measure, subject, excuse) in excuses {
             if let Some(track) = self.of(service).track(measure, &subject, now) {
                 track.excuse = excuse;
             }
         }
     }
 
-    fn find_carriers(&self, name: &str, long: LongRequests, depth: usize, found: &mut Vec<Carrier>) {
-        let Some(service) = self.services.get(name).filter(|_| depth < MAX_DEPTH) else { return };
-        let carrier = |measure, subject: &str, excuse| Carrier {
-            service: name.to_owned(),
-            measure,
-            subject: subject.to_owned(),
-            excuse,
-        };
-        if let Some(ingress) = service.get(Measure::Ingress, "").filter(|_| depth == 0) {
-            // Here, a request is unanswered only if its client has given up.
-            found.push(carrier(Measure::Ingress, "", Excuse { waits: false, ..long.excuse_for(ingress) }));
-        }
-        if let Some(served) = service.get(Measure::Served, "") {
-            found.push(carrier(Measure::Served, "", long.excuse_for(served)));
-        }
-
-        // Another peer may be slow for as many requests by chance. The one that has carried them so far comes first.
-        let calls = service.all(Measure::Calls).filter(|(_, track)| !long.excuse_for(track).is_none());
-        if let Some((peer, track)) = calls.max_by_key(|(_, track)| !track.excuse.is_none()) {
-            found.push(carrier(Measure::Calls, peer, long.excuse_for(track)));
-            let (stack, peer) = Stack::split(name).0.resolve(peer);
-            self.find_carriers(&stack.qualify(peer), long, depth + 1, found);
-        }
-    }
-}
-
-impl LongRequests {
-    /// Counts those of a service since a time. `None` if it has had none that are expected.
-    fn of(service: &ServiceSignals, since: Seconds) -> Option<Self> {
-        let mut of_long_routes = 0.0;
-        let mut of_new_routes = 0.0_f32;
-        let mut of_quick_routes = Counts::default();
-        for (route, track) in service.all(Measure::Route) {
-            let counts = track.since(since);
-            match track.usual {
-                Some(usual) if usual.mean >= LONG => of_long_routes += counts.long,
-                Some(_) => of_quick_routes = of_quick_routes + counts,
-                None if route == OTHER_ROUTE && counts.long > MAX_UNLEARNED => {}
-                None => of_new_routes += counts.long,
+    /// Returns each excuse with its service, measure and subject.
+    fn excuses(&self, now: Seconds) -> Vec<(String, Measure, String, Excuse)> {
+        let mut excuses = Vec::new();
+        let mut reaching = BTreeMap::<&str, Routes<'_>>::new();
+        for (name, service) in &self.services {
+            let Some(routes) = Routes::of(service, now) else { continue };
+            if let Some(excuse) = service.get(Measure::Ingress, "").and_then(|ingress| routes.excuse_for(ingress, now))
+            {
+                // Here, a request is unanswered only if its client has given up.
+                excuses.push((name.clone(), Measure::Ingress, String::new(), Excuse { waits: false, ..excuse }));
+            }
+            for reached in self.behind_long_calls(name, now) {
+                let all = reaching.entry(reached).or_default();
+                all.polled.extend(&routes.polled);
+                all.quick.extend(&routes.quick);
             }
         }
 
-        let quick = of_quick_routes.timed - of_quick_routes.long;
-        let is_site_quick = quick >= of_new_routes.max(SEVERAL as f32);
-        let expected = if is_site_quick { of_long_routes + of_new_routes } else { of_long_routes };
-        (expected > 0.0).then_some(Self { since, expected, unexpected: of_quick_routes.long })
-    }
-
-    /// Returns what a signal is read without.
-    fn excuse_for(self, track: &Track) -> Excuse {
-        let counts = track.whole_since(self.since);
-        let least = self.expected / 2.0;
-        if counts.long < least {
-            return Excuse::default();
+        for (name, routes) in reaching {
+            for measure in [Measure::Served, Measure::Calls] {
+                excuses.extend(self.services[name].all(measure).filter_map(|(subject, track)| {
+                    Some((name.to_owned(), measure, subject.to_owned(), routes.excuse_for(track, now)?))
+                }));
+            }
         }
-        let most_long = MARGIN * self.expected + (self.unexpected / 2.0).max(SEVERAL as f32);
-
-        // A poll that was counted as unanswered still gets its time, and a request that hangs does not. Those that still go
-        // on may be counted already. An agent soon learns to wait for frequent polls, and then counts none.
-        let answered_late = counts.timed - (counts.all - counts.unanswered);
-        let are_polls = answered_late >= least && counts.unanswered < 2.0 * self.expected + SEVERAL as f32;
-        Excuse { times: counts.long < most_long, waits: are_polls }
+        excuses
     }
+
+    /// Returns a service, and all that it reaches through long calls.
+    fn behind_long_calls<'a>(&'a self, start: &'a str, now: Seconds) -> Vec<&'a str> {
+        let mut reached = vec![start];
+        let mut next = 0;
+        while let Some(client) = reached.get(next).copied() {
+            let calls = self.services[client].all(Measure::Calls);
+            for (peer, _) in calls.filter(|(_, track)| track.whole(window(now)).long > 0.0) {
+                let (stack, peer) = Stack::split(client).0.resolve(peer);
+                let known = self.services.get_key_value(&stack.qualify(peer)).map(|(name, _)| name.as_str());
+                reached.extend(known.filter(|name| !reached.contains(name)));
+            }
+            next += 1;
+        }
+        reached
+    }
+}
+
+impl<'a> Routes<'a> {
+    /// Sorts the routes of a service. `None` if it has had no long request that is expected.
+    fn of(service: &'a ServiceSignals, now: Seconds) -> Option<Self> {
+        let (mut polled, mut quick, mut new) = (Vec::new(), Vec::new(), Vec::new());
+        for (route, track) in service.all(Measure::Route) {
+            match track.usual {
+                Some(usual) if usual.mean >= LONG => polled.push(track),
+                Some(_) => quick.push(track),
+                None if route == OTHER_ROUTE && track.sum(window(now)).long > MAX_UNLEARNED => {}
+                None => new.push(track),
+            }
+        }
+
+        let of_quick = sum(&quick, window(now));
+        let is_site_quick = of_quick.timed - of_quick.long >= sum(&new, window(now)).long.max(SEVERAL as f32);
+        if is_site_quick {
+            polled.extend(new);
+        }
+        (sum(&polled, window(now)).long > 0.0).then_some(Self { polled, quick })
+    }
+
+    /// Returns what a signal is read without, if it has long operations.
+    fn excuse_for(&self, track: &Track, now: Seconds) -> Option<Excuse> {
+        let own = Some(track.whole(window(now))).filter(|own| own.long > 0.0)?;
+        let [expected, unexpected] = [&self.polled, &self.quick].map(|routes| sum(routes, window(now)));
+
+        // A late answer is both timed and unanswered, and a hang only unanswered. An agent soon learns to wait for frequent
+        // polls, and then counts none as unanswered.
+        let answered_late = own.timed - (own.all - own.unanswered);
+        let waits = answered_late >= own.long.min(expected.long) / 2.0
+            && own.unanswered < WITH_OPEN_POLLS * expected.long + SEVERAL as f32;
+
+        let are_few = own.long < MARGIN * expected.long + SEVERAL as f32;
+        let distance = |other: Counts| (other.long_seconds / other.long - own.long_seconds / own.long).abs();
+        let are_like_polls = unexpected.long == 0.0 || distance(expected) <= distance(unexpected);
+        let mixture = (!are_few || !are_like_polls).then(|| Box::new(self.mixture(track, now)));
+        Some(Excuse { times: true, mixture, waits })
+    }
+
+    /// Returns the share of the polls in the long operations of a signal that has others too.
+    fn mixture(&self, track: &Track, now: Seconds) -> Mixture {
+        // If no quick route has had long requests, the surplus is from clients in the cluster, and may be in any step.
+        let steps = self.latest_trouble(now).unwrap_or(0..=Seconds::MAX);
+        let own = track.whole(steps.clone());
+        let [polls, trouble] = [&self.polled, &self.quick].map(|routes| sum(routes, steps.clone()));
+
+        // Only what the long requests of the quick routes leave over can be polls.
+        let share = |of: fn(Counts) -> f32| (of(own) - of(trouble)).clamp(0.0, of(polls)) / of(own).max(1.0);
+        Mixture { steps, of_count: share(|counts| counts.long), of_time: share(|counts| counts.long_seconds) }
+    }
+
+    /// Returns the latest steps in which quick routes have had long requests. They have no end if these may go on.
+    fn latest_trouble(&self, now: Seconds) -> Option<RangeInclusive<Seconds>> {
+        let steps = self.quick.iter().flat_map(|route| route.steps(..));
+        let mut times = Vec::from_iter(steps.filter(|(_, counts)| counts.long > 0.0).map(|(at, _)| at));
+        times.sort_unstable();
+        let run = times.chunk_by(|earlier, later| later - earlier <= MAX_PAUSE).next_back()?;
+
+        // Other nodes report the same requests up to a step earlier or later.
+        let (first, last) = (run.first()?.saturating_sub(STEP), run.last()? + STEP);
+        Some(first..=if last + ROUND > now { Seconds::MAX } else { last })
+    }
+}
+
+/// Returns the steps in which long requests are counted.
+fn window(now: Seconds) -> RangeInclusive<Seconds> {
+    now.saturating_sub(WINDOW)..=now
+}
+
+fn sum(routes: &[&Track], steps: RangeInclusive<Seconds>) -> Counts {
+    routes.iter().map(|route| route.sum(steps.clone())).sum()
 }

@@ -13,6 +13,7 @@ use warren_measurements::limits::{MOST, SEVERAL, UNUSUAL_FACTOR};
 use self::rejections::Displacement;
 use super::{
     counts::Counts,
+    excuse::Excuse,
     onset::Departure,
     usual::{Past, Usual},
 };
@@ -65,33 +66,6 @@ pub(crate) struct Track {
     pub(super) excuse: Excuse,
 }
 
-/// What a signal is read without, because long polls pass through it; see [`super::polls`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Excuse {
-    /// The times of its long operations.
-    pub(super) times: bool,
-    /// The failures of its operations that were not answered in time.
-    pub(super) waits: bool,
-}
-
-impl Excuse {
-    pub(super) fn is_none(&self) -> bool {
-        *self == Self::default()
-    }
-
-    fn apply(self, mut counts: Counts) -> Counts {
-        if self.times {
-            counts.timed -= counts.long;
-            counts.seconds = (counts.seconds - counts.long_seconds).max(0.0);
-        }
-        if self.waits {
-            counts.failed -= counts.unanswered;
-            counts.unanswered = 0.0;
-        }
-        counts
-    }
-}
-
 impl Track {
     pub(super) fn new(at: Seconds) -> Self {
         Self { period: at - at % STEP, ..Self::default() }
@@ -129,7 +103,7 @@ impl Track {
         times: impl RangeBounds<Seconds> + Clone,
     ) -> impl DoubleEndedIterator<Item = (Seconds, Counts)> + Clone {
         let steps = self.steps.iter().filter(move |(at, _)| times.contains(at));
-        steps.map(|&(at, counts)| (at, self.excuse.apply(Counts { failed: self.failures(at, counts), ..counts })))
+        steps.map(|&(at, counts)| (at, self.excuse.apply(at, Counts { failed: self.failures(at, counts), ..counts })))
     }
 
     pub(crate) fn sum(&self, times: impl RangeBounds<Seconds> + Clone) -> Counts {
@@ -141,9 +115,9 @@ impl Track {
         self.steps(..).rev().take_while(|(at, _)| *at >= time).map(|(_, counts)| counts).sum()
     }
 
-    /// Returns the counts from a time on as they were reported.
-    pub(super) fn whole_since(&self, time: Seconds) -> Counts {
-        self.steps.iter().rev().take_while(|(at, _)| *at >= time).map(|(_, counts)| *counts).sum()
+    /// Returns the counts of some steps as they were reported.
+    pub(super) fn whole(&self, times: impl RangeBounds<Seconds>) -> Counts {
+        self.steps.iter().filter(|(at, _)| times.contains(at)).map(|(_, counts)| *counts).sum()
     }
 
     /// Returns the time of the latest step in which an operation has succeeded.

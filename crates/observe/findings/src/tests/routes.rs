@@ -1,4 +1,4 @@
-//! A site whose ingress sends all requests to `web`, which passes them on to `api`.
+//! A site whose ingress sends all requests to `web`, which passes them on to `api` or another peer.
 
 use warren_measurements::{Baselines, topic};
 
@@ -8,6 +8,7 @@ use super::*;
 #[derive(Clone, Copy)]
 struct Visits {
     route: &'static str,
+    peer: &'static str,
     /// So many come at once, at this interval.
     count: u32,
     every: Seconds,
@@ -17,9 +18,9 @@ struct Visits {
 
 /// The time of a request that never ends.
 const HANGS: u64 = 600_000;
-const PAGES: Visits = Visits { route: "/", count: 100, every: 2, milliseconds: 20, fails: false };
+const PAGES: Visits = Visits { route: "/", peer: "api", count: 100, every: 2, milliseconds: 20, fails: false };
 const CHECKOUT: Visits = Visits { route: "/checkout", count: 1, ..PAGES };
-const POLLS: Visits = Visits { route: "/events", count: 2, every: 12, milliseconds: 12_000, fails: false };
+const POLLS: Visits = Visits { route: "/events", count: 2, every: 12, milliseconds: 12_000, ..PAGES };
 const FEW_PAGES: Visits = Visits { count: 4, ..PAGES };
 
 struct Site {
@@ -54,10 +55,10 @@ impl Site {
         self
     }
 
-    fn add(&mut self, Visits { route, count, milliseconds, fails, .. }: Visits) {
+    fn add(&mut self, Visits { route, peer, count, milliseconds, fails, .. }: Visits) {
         let (code, result) = if fails { ("500", "failed") } else { ("200", "ok") };
         let in_kernel = if milliseconds > self.patience_ms { "unanswered" } else { result };
-        let labels = [("peer", "api"), ("protocol", "http"), ("result", in_kernel)];
+        let labels = [("peer", peer), ("protocol", "http"), ("result", in_kernel)];
         let times = [(count, milliseconds)];
         let mut series = vec![
             ("web", counter("ingress_responses", &[("code", code)], count)),
@@ -67,7 +68,7 @@ impl Site {
             ("web", counter("tcp_requests", &labels, count)),
             ("web", durations("tcp_request", &labels[..1], &times)),
         ];
-        for server in ["web", "api"] {
+        for server in ["web", peer] {
             series.push((server, counter("container_requests", &labels[1..], count)));
             series.push((server, durations("container_request", &[], &times)));
         }
@@ -131,11 +132,43 @@ fn polls_that_begin_end_and_multiply_are_no_incident_anywhere() {
 }
 
 #[test]
+fn polls_that_begin_at_three_peers_are_no_incident_at_any() {
+    let peers = [("/a", "/a/events", "a"), ("/b", "/b/events", "b"), ("/c", "/c/events", "c")];
+    let pages = peers.map(|(route, _, peer)| Visits { route, peer, ..FEW_PAGES });
+    let polls = peers.map(|(_, route, peer)| Visits { route, peer, count: 1, every: 4, milliseconds: 8000, ..POLLS });
+    assert!(!Site::default().run(60, &pages).run(120, &[pages, polls].concat()).has_had_incident);
+}
+
+#[test]
+fn a_peer_that_is_slow_as_often_as_there_are_polls_is_blamed() {
+    let (polls, reports) = (Visits { peer: "events", ..POLLS }, Visits { every: 6, peer: "db", ..CHECKOUT });
+    let site = Site::default().run(120, &[FEW_PAGES, reports, polls]);
+    let site = site.run(60, &[FEW_PAGES, Visits { milliseconds: 5000, ..reports }, polls]);
+    assert!(site.why().contains(" because db takes "), "{}", site.why());
+}
+
+#[test]
 fn polls_hide_no_delay_of_other_routes() {
     for milliseconds in [300, 3000] {
         let site =
             Site::default().run(120, &[FEW_PAGES, POLLS]).run(40, &[Visits { milliseconds, ..FEW_PAGES }, POLLS]);
         assert!(site.has_had_incident && site.why().contains(" because api takes "), "{}", site.why());
+    }
+}
+
+#[test]
+fn polls_add_nothing_to_a_delay_that_is_as_long_and_do_not_outlast_it() {
+    for peer in ["api", "events"] {
+        let polls = Visits { peer, ..POLLS };
+        let site = Site::default().run(120, &[FEW_PAGES, CHECKOUT, polls]);
+        let site = site.run(40, &[FEW_PAGES, Visits { milliseconds: 2500, ..CHECKOUT }, polls]);
+        let cause = Diagnosis::new(&site.evidence(), None).cause("web").unwrap();
+        assert_eq!(cause.chain, ["web", "api"]);
+        assert!(cause.message.contains(" since 00:02:00 ") || cause.message.contains(" since 00:01:58 "), "{cause:?}");
+        // Four requests of 20 ms and one of 2.5 s.
+        assert!((0.4..0.6).contains(&cause.mean_seconds.unwrap()), "{cause:?}");
+
+        assert_eq!(site.run(22, &[FEW_PAGES, CHECKOUT, polls]).why(), "");
     }
 }
 
