@@ -153,6 +153,7 @@ impl<'a> Examiner<'a> {
         evidence.inherited.retain(|name, _| is_visible(name));
         evidence.running.retain(|name| is_visible(name));
         evidence.ready_since.retain(|name, _| is_visible(name));
+        evidence.deployed_at.retain(|name, _| is_visible(name));
         serde_json::to_string(&evidence).unwrap_or_default()
     }
 
@@ -161,6 +162,7 @@ impl<'a> Examiner<'a> {
             findings: self.facts.clone(),
             running: self.running.clone(),
             ready_since: self.running.iter().filter_map(|name| Some((name.clone(), self.ready_since(name)?))).collect(),
+            deployed_at: self.running.iter().filter_map(|name| Some((name.clone(), self.deployed_at(name)?))).collect(),
             window: self.window.map(|window| window.as_secs() as u32),
             has_stacks: true,
             ..measured
@@ -173,6 +175,13 @@ impl<'a> Examiner<'a> {
         let containers = self.state.containers_of(&self.state.service_named(&stack, name)?.id);
         let serving = containers.filter(|container| container.is_live() && container.status.serves());
         serving.map(|container| container.status.serves_since().to_proto().seconds).min()
+    }
+
+    /// See [`Evidence::deployed_at`].
+    fn deployed_at(&self, service: &str) -> Option<i64> {
+        let (stack, name) = Stack::split(service);
+        let latest = self.state.deployments_of(&self.state.service_named(&stack, name)?.id).next_back()?;
+        Some(latest.started_at.to_proto().seconds)
     }
 
     /// Returns a service's findings, without those that only show that it has waited for a peer to wake.

@@ -37,6 +37,9 @@ pub struct Evidence<'a> {
     /// For those of them that have a ready container: the Unix time since which the oldest has been ready.
     #[serde(default)]
     pub ready_since: BTreeMap<String, i64>,
+    /// For the running services: the Unix time at which their latest deployment began.
+    #[serde(default)]
+    pub deployed_at: BTreeMap<String, i64>,
     /// For the services that were in trouble under an earlier leader: the Unix times from the onset until this one has
     /// had reports. An onset within them is that one.
     #[serde(default)]

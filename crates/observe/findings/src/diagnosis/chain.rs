@@ -81,7 +81,7 @@ pub(super) fn chains<'a>(view: View<'a>, service: Service<'a>) -> Vec<Chain<'a>>
             (None, Some(standstill)) => (Manner::Hangs, standstill),
             (None, None) => continue,
         };
-        let is_followed = chains.iter().any(|chain| chain.services.get(1).copied() == edge.target(view));
+        let is_followed = chains.iter().any(|chain| chain.first_peer(view) == edge.target(view));
         if !is_followed {
             let suspect = Suspect::sole(edge, manner, outage.onset);
             follow(view, suspect, Chain::of_outage(view, suspect, outage), &mut chains);
@@ -131,6 +131,9 @@ fn follow<'a>(view: View<'a>, suspect: Suspect<'a>, mut chain: Chain<'a>, found:
     }
     let Suspect { edge, manner, .. } = suspect;
     chain.suspect = Some(suspect);
+    if edge.has_wrong_port(view, chain.harm) && edge.fails_since_deployment(view) {
+        return found.push(chain);
+    }
     chain.services.extend(edge.target(view));
     let Some(peer) = edge.peer(view) else { return found.push(chain) };
 
@@ -156,10 +159,15 @@ impl<'a> Chain<'a> {
         view.service(self.services.last()?)
     }
 
+    /// Returns the peer of its first edge, also if the chain ends before that.
+    fn first_peer(&self, view: View<'a>) -> Option<&'a str> {
+        self.services.get(1).copied().or_else(|| self.suspect?.edge.target(view))
+    }
+
     /// Moves its onset to that of the calls to its first peer, if these went wrong much later than the service. Then the
     /// service's fault began with another culprit, and so did the changes and log lines of that time.
     fn begin_with_peer(&mut self, view: View<'a>, service: Service<'a>) {
-        let Some(peer) = self.services.get(1).copied() else { return };
+        let Some(peer) = self.first_peer(view) else { return };
         let to_peer = edges(service).filter(|edge| edge.target(view) == Some(peer));
         let departures = to_peer.flat_map(|edge| [view.failing_since(edge.track), view.slow_since(edge.track)]);
         if let Some(onset) = departures.flatten().map(|departure| departure.onset).min()

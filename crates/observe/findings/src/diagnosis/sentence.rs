@@ -9,8 +9,8 @@
 //! The services in between are only in `RootCause.chain`.
 
 use warren_measurements::{
-    limits::{ALWAYS_SLOW, LASTING, MOST},
-    topic::{REFUSED, TOO_MANY_CONNECTIONS},
+    limits::{ALWAYS_SLOW, MOST},
+    topic::TOO_MANY_CONNECTIONS,
 };
 use warren_proto::v1::{self, CauseKind, FindingKind as Kind};
 
@@ -22,7 +22,6 @@ use super::{
     view::{Service, View},
 };
 use crate::{
-    clock::STEP,
     evidence::Symptom,
     fault::FaultKind,
     judge::Vantage,
@@ -291,31 +290,18 @@ impl Sentence<'_> {
             Kind::NotAllowed => finding.subject == subject,
             Kind::PacketLoss => self.is_peer_sound(suspect),
             Kind::Retransmits => {
-                finding.subject == subject && self.is_peer_well(suspect) && self.is_peer_sound(suspect)
+                finding.subject == subject
+                    && suspect.edge.is_peer_well(self.view, self.chain.harm)
+                    && self.is_peer_sound(suspect)
             }
             _ => false,
         });
         obstacle.map(|finding| finding.message.clone()).or_else(|| self.wrong_port(suspect))
     }
 
-    /// Says that a peer refuses all connections although it is ready. Then it listens, but not where its client connects.
-    fn wrong_port(&self, suspect: Suspect<'_>) -> Option<String> {
-        let Edge { measure, track, .. } = suspect.edge;
-        let peer = suspect.edge.peer(self.view)?;
-        let outage = suspect.edge.outage(self.view).filter(|outage| outage.lasts(LASTING))?;
-        let is_refused = measure == Measure::Connects && track.failure == REFUSED;
-        let has_got_through = track.since(outage.onset + STEP).has_success();
-        (is_refused && !has_got_through && self.is_peer_well(suspect))
-            .then(|| format!("{} is ready, so the port may be wrong", self.name(peer.name)))
-    }
-
-    /// Whether the peer of a suspect has been ready since before the onset, and has no trouble of its own. Only a leader
-    /// knows that.
-    fn is_peer_well(&self, suspect: Suspect<'_>) -> bool {
-        let Some(peer) = suspect.edge.peer(self.view) else { return false };
-        let onset = self.view.evidence.unix_time(self.chain.harm.onset);
-        let was_ready = self.view.evidence.ready_since.get(peer.name).is_some_and(|since| *since < onset);
-        was_ready && culprit::condition(self.view, peer, self.chain.harm).is_none()
+    fn wrong_port(&self, Suspect { edge, .. }: Suspect<'_>) -> Option<String> {
+        let peer = edge.peer(self.view).filter(|_| edge.has_wrong_port(self.view, self.chain.harm))?;
+        Some(format!("{} is ready, so the port may be wrong", self.name(peer.name)))
     }
 
     /// Whether the peer of a suspect, as far as it is measured, has answered well what has reached it.

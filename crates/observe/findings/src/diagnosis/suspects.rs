@@ -8,8 +8,8 @@
 //! hang, calls that are rejected, and calls that the client gives up early.
 
 use warren_measurements::{
-    limits::{COINCIDENT, MOST, SEVERAL},
-    topic::{MAYBE_UNANSWERED, UNANSWERED},
+    limits::{COINCIDENT, LASTING, MOST, SEVERAL},
+    topic::{MAYBE_UNANSWERED, REFUSED, UNANSWERED},
 };
 use warren_proto::v1::{Finding, FindingKind};
 
@@ -20,7 +20,7 @@ use super::{
     view::{Service, View},
 };
 use crate::{
-    clock::{Moment, Seconds},
+    clock::{Moment, STEP, Seconds},
     judge::figures,
     signals::{Counts, Departure, Measure, Track},
 };
@@ -47,6 +47,9 @@ const MIN_ABANDONED_OF_CONNECTIONS: f32 = 0.75;
 
 /// The number of a client's failures that one such connection explains at most. Others may have queued behind it.
 const FAILURES_PER_ABANDONED: f32 = 3.0;
+
+/// The seconds from the start of a deployment within which its first container usually gets requests.
+const ROLLOUT: i64 = 120;
 
 /// A client's calls, connects or look-ups.
 #[derive(Clone, Copy, Debug)]
@@ -189,6 +192,38 @@ impl<'a> Edge<'a> {
         (is_awaited && missed >= SEVERAL as f32).then_some(Departure { onset: answered_at, last: view.evidence.now })
     }
 
+    /// Whether its peer has been ready since before the onset, and has no trouble of its own. Only a leader knows that.
+    pub(super) fn is_peer_well(self, view: View<'a>, harm: Harm) -> bool {
+        let Some(peer) = self.peer(view) else { return false };
+        let onset = view.evidence.unix_time(harm.onset);
+        let was_ready = view.evidence.ready_since.get(peer.name).is_some_and(|since| *since < onset);
+        was_ready && culprit::condition(view, peer, harm).is_none()
+    }
+
+    /// Whether its peer refuses all connections although it is well. Then that listens, but not where the client connects.
+    pub(super) fn has_wrong_port(self, view: View<'a>, harm: Harm) -> bool {
+        let is_refused = self.measure == Measure::Connects && self.track.failure == REFUSED;
+        let is_total =
+            |outage: Departure| outage.lasts(LASTING) && !self.track.since(outage.onset + STEP).has_success();
+        is_refused && self.outage(view).is_some_and(is_total) && self.is_peer_well(view, harm)
+    }
+
+    /// Whether its outage began soon after a deployment of its client, and its peer has been running for longer.
+    pub(super) fn fails_since_deployment(self, view: View<'a>) -> bool {
+        let evidence = view.evidence;
+        let (Some(outage), Some(peer)) = (self.outage(view), self.peer(view)) else { return false };
+        let Some(deployed_at) = evidence.deployed_at.get(self.client.name) else { return false };
+        let delay = evidence.unix_time(outage.onset + STEP) - deployed_at;
+        (0..=ROLLOUT).contains(&delay) && evidence.ready_since.get(peer.name).is_some_and(|since| since < deployed_at)
+    }
+
+    /// Returns the attempts that a client has left out, because it backs off from a peer that is down.
+    fn missing_attempts(self, view: View<'a>, harm: Harm) -> f32 {
+        let is_down = self.measure == Measure::Connects && self.outage(view).is_some();
+        let usual = view.usual(self.track).filter(|_| is_down).unwrap_or_default();
+        (usual.rate * view.seconds_since(harm.from) - self.track.since(harm.from).all).max(0.0)
+    }
+
     /// Returns the finding that calls on it are overdue, and still awaited.
     fn overdue(self, view: View<'a>) -> Option<&'a Finding> {
         let mut findings = view.findings(self.client, view.evidence.now);
@@ -203,7 +238,8 @@ impl<'a> Edge<'a> {
         }
         let suspect = |manner, portion| Some(Suspect { edge: self, manner, portion, weighed_from: harm.from });
 
-        let own = harm.at(view, self.track);
+        let mut own = harm.at(view, self.track);
+        own.failed += self.missing_attempts(view, harm);
         let portion = |part: f32, whole: f32| if whole > 0.0 { (part / whole).min(1.0) } else { 0.0 };
         let of_time = portion(own.seconds, harm.seconds);
         let of_failures = portion(own.failed, harm.failed);

@@ -443,3 +443,26 @@ fn a_server_that_admits_no_more_clients_is_told_with_its_code_and_the_client_tha
     );
     assert_eq!(diagnosis.findings("reports", held(1300.0)), []);
 }
+
+#[test]
+fn of_two_services_that_disagree_about_a_port_the_one_that_was_deployed_is_blamed() {
+    let mut shop = Shop::new(2).run(60, &WELL);
+    let refused = counter("tcp_connects", &[("peer", "db"), ("result", "refused")], 16);
+    let increase = Baselines::default().increase(&refused, true, Duration::ZERO).unwrap();
+    for _ in 0..12 {
+        let topic = topic::Topic::new(v1::ActivitySignal::Connects, &refused.labels);
+        shop.signals.of("api".to_owned()).add(shop.now, topic.signal, &topic, &increase);
+        shop = shop.run(2, &API_FAILS[..1]);
+    }
+
+    let blamed = |api_deployed_at, db_ready_since| {
+        let deployed_at = [("api".to_owned(), api_deployed_at)].into();
+        let ready_since = [("db".to_owned(), db_ready_since)].into();
+        let evidence = Evidence { ready_since, deployed_at, ..shop.evidence() };
+        let cause = Diagnosis::new(&evidence, None).cause("api").unwrap();
+        assert!(cause.message.ends_with("; db is ready, so the port may be wrong"), "{cause:?}");
+        Vec::from_iter(cause::all(&cause).map(|cause| cause.chain.join(" > ")))
+    };
+    assert_eq!(blamed(55, 0), ["api"]);
+    assert_eq!([blamed(55, 58), blamed(70, 0), blamed(-3600, -7200)], [["api > db"]; 3]);
+}
