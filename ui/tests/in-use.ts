@@ -94,6 +94,7 @@ scenario("a cluster in use", () => {
     await visit(page, `${WEB}?window=15m`);
     await shows(card(page, "Findings"), "search.internal");
     await shows(card(page, "Failing names"), "search.internal");
+    await shows(card(page, "Routes"), "Usually", /\/.*\d ms/);
     await shows(card(page, "Deployment"), /canary/i, "25 %", "Promote");
     await shows(page.getByRole("table", { name: "New against old" }), /Failed requests\D*([\d.]+ % of \S+ ){2}/);
     for (const name of ["Requests", "Latency", "Memory"])

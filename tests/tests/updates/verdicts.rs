@@ -1,5 +1,6 @@
 //! Deployments compare their new containers with the old ones, by the counts of the ingress and the kernel.
 
+mod php;
 mod probation;
 mod releases;
 
