@@ -133,7 +133,8 @@ impl Sentence<'_> {
         let routes = routes.map(|routes| format!(" ({routes})")).unwrap_or_default();
         match symptom.fault.kind {
             FaultKind::Rejecting => format!("{name} rejects {share} of its requests {since}{because}"),
-            _ if counts.is_mostly_unanswered() => {
+            // The symptom may have begun with an earlier fault, and in another way.
+            _ if symptom.track.since(self.chain.departure.onset).is_mostly_unanswered() => {
                 format!("{name} leaves {share} of {requests} unanswered {since}{routes}{because}")
             }
             _ => format!("{name} fails {share} of {requests} {since}{routes}{because}"),

@@ -7,6 +7,7 @@
 //!    level and the usual share. The score rises within the fault, and falls in the healthy time before it.
 //! 3. The onset is where the score is highest. The search stops at a healthy stretch, so an earlier fault stays apart.
 //! 4. The departure is over once so many good operations have followed that the level would have had bad ones among them.
+//!    Bad ones that are too few for a departure of their own do not bring it back.
 //!
 //! For example, with 10 operations a step and these bad ones, oldest first, the level is 100 % and the midpoint 50 %:
 //!
@@ -94,12 +95,26 @@ pub(crate) fn find_departure(
     // healthy time between them shows.
     let mut best = best_stretch(until_last.clone(), usual_share, level, interval)?;
     if best.share() > level.share() {
-        best = best_stretch(until_last, usual_share, best, interval)?;
+        best = best_stretch(until_last.clone(), usual_share, best, interval)?;
     }
 
     let good_since: f32 = marks.take_while(|mark| mark.at > last).map(|mark| mark.all).sum();
     let is_over = now > last + interval + MIN_STRETCH && good_since * best.share() >= MISSING;
-    (is_enough(best) && !is_over).then_some(Departure { onset: best.begin, last })
+    let too_few = stretches(until_last).take_while(|latest| !is_enough(*latest));
+    (is_enough(best) && !is_over && !was_over(best, too_few, interval)).then_some(Departure { onset: best.begin, last })
+}
+
+/// Whether a stretch had ended before one of its latest bad operations. These are in the sums up to its `latest` marks.
+fn was_over(whole: Stretch, latest: impl Iterator<Item = Stretch>, interval: Seconds) -> bool {
+    let mut after_pause = Stretch::default();
+    latest.take_while(|latest| latest.begin > whole.begin).any(|latest| {
+        if latest.bad > after_pause.bad {
+            after_pause = latest;
+        }
+        let earlier_share = (whole.bad - latest.bad) / (whole.all - latest.all);
+        let is_long_enough = after_pause.begin > latest.begin + interval + MIN_STRETCH;
+        is_long_enough && (latest.all - after_pause.all) * earlier_share >= MISSING
+    })
 }
 
 /// Returns the stretch that is most like `level`, and has no healthy part.

@@ -466,3 +466,10 @@ fn of_two_services_that_disagree_about_a_port_the_one_that_was_deployed_is_blame
     assert_eq!(blamed(55, 0), ["api"]);
     assert_eq!([blamed(55, 58), blamed(70, 0), blamed(-3600, -7200)], [["api > db"]; 3]);
 }
+
+#[test]
+fn one_slow_request_does_not_bring_back_a_delay_that_is_over() {
+    let shop = Shop::new(2).run_at(1, 120, &WELL).run_at(1, 30, &DB_IS_SLOW).run_at(1, 18, &WELL);
+    assert_eq!(shop.why(), "");
+    assert_eq!(shop.run_at(1, 2, &DB_IS_SLOW).run_at(1, 4, &WELL).why(), "");
+}
