@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# The commands that open the portal, and plant and mend its faults. $FILES is this directory, $GITEA the path of that program.
+# The commands that open the portal, and plant and mend its faults. $FILES is this directory, $GITEA the path of that program,
+# and $ORIGIN the address of the ingress.
 #
 #   front (nginx) -- blog (WordPress on php-fpm) -- mysql (MariaDB)
 #                 -- wiki (DokuWiki on php-fpm)
@@ -27,6 +28,12 @@ create() {
     name=$1 number=$2
     shift 2
     launch "$name" "$number" "exec sh /portal/start.sh $name" "$@"
+}
+
+# schedule JOB CRON SCRIPT
+schedule() {
+    warren job run --name "$1" --schedule "$2" --user demo --secret source=password,env=PASSWORD --env PATH=/usr/bin:/bin \
+        --mount /usr:/usr:ro --mount /usr/lib:/lib:ro --mount /usr/lib64:/lib64:ro "$IMAGE" -- sh -ec "$3"
 }
 
 ready() { for service; do warren service wait "$service" --timeout 150 --stable 1; done; }
@@ -68,6 +75,19 @@ open_site() {
     create ticker 1
     warren ingress create portal --service front --port 80
     ready postman editor ticker
+}
+
+# browse SECONDS PATHS [OPTION...]: asks the ingress for the paths of a pattern of curl, one after the other, and gives up after a time.
+browse() {
+    patience=$1 paths=$2
+    shift 2
+    timeout "$patience" curl -sS --noproxy '*' "$@" "$ORIGIN$paths" >/dev/null || [ $? = 124 ]
+}
+
+# commit FILE SIZE: adds a file of random bytes to the repository.
+commit() {
+    inside editor-1 "(printf '{\"content\": \"'; head -c $2 /dev/urandom | base64 -w 0; printf '\"}') |
+        curl -fsS -o /dev/null -H \"Authorization: token \$API_TOKEN\" --json @- http://git:3000/api/v1/repos/team/site/contents/$1"
 }
 
 # inside CONTAINER SCRIPT

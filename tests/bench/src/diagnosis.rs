@@ -112,13 +112,14 @@ fn run(groups: &[Group]) -> Vec<(String, Vec<String>)> {
 }
 
 fn selected_faults(group: &Group) -> Vec<Fault> {
-    let prefixes = env::var("WARREN_FAULTS").unwrap_or_default();
     let FaultFile { mut faults } = application::read(group.application, group.file);
-    faults.retain(|fault| {
-        let name = format!("{}/{}", group.name, fault.name);
-        prefixes.split(',').any(|prefix| name.starts_with(prefix))
-    });
+    faults.retain(|fault| is_selected(&format!("{}/{}", group.name, fault.name)));
     faults
+}
+
+/// Whether `WARREN_FAULTS` is not set, or lists a prefix of a name.
+fn is_selected(name: &str) -> bool {
+    env::var("WARREN_FAULTS").unwrap_or_default().split(',').any(|prefix| name.starts_with(prefix))
 }
 
 fn cells(answers: &[Answer]) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! An application on two machines, with its visitors.
 //!
 //! Each is a directory of `tests/bench`, which is named like its stack. There, `tools.sh` has the command `open_site`,
-//! and `visitors.toml` the [`VisitedPaths`].
+//! `visitors.toml` the [`VisitedPaths`], and `healthy.toml` a day without faults.
 
 use std::{
     env, fs,
@@ -66,6 +66,7 @@ impl RunningApplication {
         let mut shell = without_settings("sh");
         shell.args(["-ec", &format!("PATH={}:$PATH:/usr/sbin; . $FILES/tools.sh; {script}", programs.display())]);
         shell.env("WARREN_MANAGER", self.site.world.manager_address()).env("WARREN_STACK", self.name);
+        shell.env("ORIGIN", &self.visitors.origin);
         // The source of a mount may not have `..`.
         let gitea = tool("gitea-1.25.5/gitea").canonicalize().expect("it exists");
         World::run(shell.env("FILES", directory(self.name)).env("IMAGE", image_name()).env("GITEA", gitea))

@@ -28,7 +28,7 @@ pub(super) struct VisitedPaths {
 
 /// They stop coming when this is dropped.
 pub(super) struct Visitors {
-    origin: String,
+    pub(super) origin: String,
     routes: VisitedPaths,
     per_second: AtomicU32,
     visits: Mutex<Vec<Visit>>,
