@@ -2,10 +2,11 @@
 
 use std::{
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use serde::Deserialize;
+use warren_proto::v1;
 
 use super::application::{self, RunningApplication};
 use crate::report::{Report, Table};
@@ -52,6 +53,7 @@ fn spend_day(name: &'static str) -> [usize; 3] {
     let _ = application.run(&format!("SCRATCH={}; mkdir $SCRATCH; {prepare}", scratch.display())).succeeded();
 
     let began = Instant::now();
+    let unix_began = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64;
     let mut end = began;
     for (round, phase) in (1..).flat_map(|round| phases.iter().map(move |phase| (round, phase))) {
         if end >= began + LENGTH {
@@ -66,7 +68,9 @@ fn spend_day(name: &'static str) -> [usize; 3] {
 
     let list = |options| application.run(&format!("env -u WARREN_STACK warren incident ls {options}")).succeeded();
     eprintln!("{}", list(""));
-    let incidents: Vec<serde_json::Value> = serde_json::from_str(&list("--format json")).expect("a list");
+    let mut incidents: Vec<v1::Incident> = serde_json::from_str(&list("--format json")).expect("a list");
+    // An application may have had errors while it was installed.
+    incidents.retain(|incident| incident.ended_at.is_none_or(|end| end.seconds >= unix_began));
     let visits = application.visitors.since(began);
     [visits.len(), visits.iter().filter(|visit| visit.has_failed).count(), incidents.len()]
 }

@@ -4,10 +4,10 @@
 //! 10 s. Only the ingress can tell it from a slow request, by its route. So once a round:
 //!
 //! 1. The *long* requests of a service's routes are counted. Those of a route that usually takes long are *expected*. So are
-//!    those of a new route, as long as they are fewer than the quick requests of the known routes.
+//!    those of a new route, and a few without a route, as long as they are fewer than the site's quick requests.
 //! 2. They may reach each peer to which the service has long calls, the peers of that one, and so on.
-//! 3. The requests and calls of these services are read without the times of their long operations. If those were counted
-//!    as unanswered, they are also read without these failures.
+//! 3. The requests and calls of these services are read without the times of their long operations. They are also read
+//!    without their unanswered ones, if those are polls that were answered late, or that their clients have left.
 //! 4. If a signal has more long operations than are expected, or they take as long as the unexpected ones, some are
 //!    trouble. While that lasts, it loses only the polls' share of the times.
 //!
@@ -37,8 +37,8 @@ const MARGIN: f32 = 1.1;
 const WITH_OPEN_POLLS: f32 = 2.0;
 
 /// The most long requests without a route that are expected. A poll gets a route after five on each node, so more than
-/// those of two nodes are pages that have become slow.
-const MAX_UNLEARNED: f32 = 12.0;
+/// those of two routes on two nodes are pages that have become slow.
+const MAX_UNLEARNED: f32 = 24.0;
 
 /// The seconds without a long request of a quick route that end their trouble.
 const MAX_PAUSE: Seconds = 2 * ROUND;
@@ -72,10 +72,9 @@ impl Signals {
         let mut reaching = BTreeMap::<&str, Routes<'_>>::new();
         for (name, service) in &self.services {
             let Some(routes) = Routes::of(service, now) else { continue };
-            if let Some(excuse) = service.get(Measure::Ingress, "").and_then(|ingress| routes.excuse_for(ingress, now))
-            {
-                // Here, a request is unanswered only if its client has given up.
-                excuses.push((name.clone(), Measure::Ingress, String::new(), Excuse { waits: false, ..excuse }));
+            let ingress = service.get(Measure::Ingress, "");
+            if let Some(excuse) = ingress.and_then(|track| routes.excuse_for(Measure::Ingress, track, now)) {
+                excuses.push((name.clone(), Measure::Ingress, String::new(), excuse));
             }
             for reached in self.behind_long_calls(name, now) {
                 let all = reaching.entry(reached).or_default();
@@ -87,7 +86,7 @@ impl Signals {
         for (name, routes) in reaching {
             for measure in [Measure::Served, Measure::Calls] {
                 excuses.extend(self.services[name].all(measure).filter_map(|(subject, track)| {
-                    Some((name.to_owned(), measure, subject.to_owned(), routes.excuse_for(track, now)?))
+                    Some((name.to_owned(), measure, subject.to_owned(), routes.excuse_for(measure, track, now)?))
                 }));
             }
         }
@@ -119,13 +118,14 @@ impl<'a> Routes<'a> {
             match track.usual {
                 Some(usual) if usual.mean >= LONG => polled.push(track),
                 Some(_) => quick.push(track),
-                None if route == OTHER_ROUTE && track.sum(window(now)).long > MAX_UNLEARNED => {}
+                None if route == OTHER_ROUTE && track.sum(window(now)).long > MAX_UNLEARNED => quick.push(track),
                 None => new.push(track),
             }
         }
 
-        let of_quick = sum(&quick, window(now));
-        let is_site_quick = of_quick.timed - of_quick.long >= sum(&new, window(now)).long.max(SEVERAL as f32);
+        let [of_quick, of_new] = [&quick, &new].map(|routes| sum(routes, window(now)));
+        let of_both = of_quick + of_new;
+        let is_site_quick = of_both.timed - of_both.long >= of_new.long.max(SEVERAL as f32);
         if is_site_quick {
             polled.extend(new);
         }
@@ -133,21 +133,15 @@ impl<'a> Routes<'a> {
     }
 
     /// Returns what a signal is read without, if it has long operations.
-    fn excuse_for(&self, track: &Track, now: Seconds) -> Option<Excuse> {
+    fn excuse_for(&self, measure: Measure, track: &Track, now: Seconds) -> Option<Excuse> {
         let own = Some(track.whole(window(now))).filter(|own| own.long > 0.0)?;
         let [expected, unexpected] = [&self.polled, &self.quick].map(|routes| sum(routes, window(now)));
-
-        // A late answer is both timed and unanswered, and a hang only unanswered. An agent soon learns to wait for frequent
-        // polls, and then counts none as unanswered.
-        let answered_late = own.timed - (own.all - own.unanswered);
-        let waits = answered_late >= own.long.min(expected.long) / 2.0
-            && own.unanswered < WITH_OPEN_POLLS * expected.long + SEVERAL as f32;
 
         let are_few = own.long < MARGIN * expected.long + SEVERAL as f32;
         let distance = |other: Counts| (other.long_seconds / other.long - own.long_seconds / own.long).abs();
         let are_like_polls = unexpected.long == 0.0 || distance(expected) <= distance(unexpected);
         let mixture = (!are_few || !are_like_polls).then(|| Box::new(self.mixture(track, now)));
-        Some(Excuse { times: true, mixture, waits })
+        Some(Excuse { times: true, mixture, waits: are_unanswered_polls(measure, own, expected) })
     }
 
     /// Returns the share of the polls in the long operations of a signal that has others too.
@@ -172,6 +166,25 @@ impl<'a> Routes<'a> {
         // Other nodes report the same requests up to a step earlier or later.
         let (first, last) = (run.first()?.saturating_sub(STEP), run.last()? + STEP);
         Some(first..=if last + ROUND > now { Seconds::MAX } else { last })
+    }
+}
+
+/// Whether the polls that the ingress has counted explain the unanswered operations of a signal.
+fn are_unanswered_polls(measure: Measure, own: Counts, polls: Counts) -> bool {
+    // A late answer is both timed and unanswered, and a hang only unanswered. An agent soon learns to wait for frequent polls,
+    // and then counts none as unanswered.
+    let answered_late = own.timed - (own.all - own.unanswered);
+    let are_late = answered_late >= own.long.min(polls.long) / 2.0;
+    let left = (polls.all - polls.timed - polls.unanswered).max(0.0);
+    let explained = MARGIN * left + if are_late { WITH_OPEN_POLLS * polls.long } else { 0.0 };
+    let are_few = own.unanswered < explained + SEVERAL as f32;
+
+    match measure {
+        // Many clients may leave before the next round. If it hangs meanwhile, the ingress and its callers show that.
+        Measure::Served => are_few,
+        Measure::Calls => are_few && explained > 0.0,
+        // The ingress knows each request's route, and counts no poll as unanswered.
+        _ => false,
     }
 }
 

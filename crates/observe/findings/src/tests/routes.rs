@@ -18,6 +18,8 @@ struct Visits {
 
 /// The time of a request that never ends.
 const HANGS: u64 = 600_000;
+/// That of a poll whose client does not wait for its end.
+const LEFT: u64 = HANGS + 1;
 const PAGES: Visits = Visits { route: "/", peer: "api", count: 100, every: 2, milliseconds: 20, fails: false };
 const CHECKOUT: Visits = Visits { route: "/checkout", count: 1, ..PAGES };
 const POLLS: Visits = Visits { route: "/events", count: 2, every: 12, milliseconds: 12_000, ..PAGES };
@@ -56,14 +58,16 @@ impl Site {
     }
 
     fn add(&mut self, Visits { route, peer, count, milliseconds, fails, .. }: Visits) {
+        let is_left = milliseconds == LEFT;
         let (code, result) = if fails { ("500", "failed") } else { ("200", "ok") };
         let in_kernel = if milliseconds > self.patience_ms { "unanswered" } else { result };
+        let at_route = if milliseconds == HANGS { "unanswered" } else { result };
         let labels = [("peer", peer), ("protocol", "http"), ("result", in_kernel)];
         let times = [(count, milliseconds)];
         let mut series = vec![
             ("web", counter("ingress_responses", &[("code", code)], count)),
             ("web", durations("ingress_upstream", &[], &times)),
-            ("web", counter("ingress_route_requests", &[("route", route), ("result", result)], count)),
+            ("web", counter("ingress_route_requests", &[("route", route), ("result", at_route)], count)),
             ("web", durations("ingress_route", &[("route", route)], &times)),
             ("web", counter("tcp_requests", &labels, count)),
             ("web", durations("tcp_request", &labels[..1], &times)),
@@ -72,7 +76,7 @@ impl Site {
             series.push((server, counter("container_requests", &labels[1..], count)));
             series.push((server, durations("container_request", &[], &times)));
         }
-        if milliseconds == HANGS {
+        if milliseconds == HANGS || is_left {
             series.retain(|(_, series)| !series.metric.ends_with("_seconds"));
         }
         for (service, series) in series {
@@ -129,6 +133,23 @@ fn polls_that_begin_end_and_multiply_are_no_incident_anywhere() {
         assert_eq!(site.why(), "");
     }
     assert!(!site.run(180, &[FEW_PAGES]).has_had_incident);
+}
+
+#[test]
+fn polls_that_begin_before_any_route_is_learned_are_no_incident() {
+    let pages = Visits { route: "other", ..FEW_PAGES };
+    let polls = Visits { route: "other", count: 1, every: 4, milliseconds: 6000, ..POLLS };
+    assert!(!Site::default().run(60, &[pages]).run(90, &[pages, polls]).has_had_incident);
+}
+
+#[test]
+fn visitors_that_leave_in_the_middle_of_their_polls_are_no_incident() {
+    let polls = Visits { peer: "events", ..POLLS };
+    for (count, every) in [(1, 6), (8, 40)] {
+        let leavers = Visits { count, every, milliseconds: LEFT, ..polls };
+        let site = Site { patience_ms: 24_000, ..Site::default() }.run(120, &[FEW_PAGES, polls]);
+        assert!(!site.run(60, &[FEW_PAGES, polls, leavers]).run(120, &[FEW_PAGES, polls]).has_had_incident, "{count}");
+    }
 }
 
 #[test]
