@@ -31,6 +31,32 @@ fn a_connection_waits_until_a_process_accepts_it() {
 }
 
 #[test]
+fn a_request_in_the_queue_is_unanswered_although_its_server_has_long_polls() {
+    const POLL: Duration = Duration::from_secs(15);
+    let observed = Observed::new("requests-queued-polls");
+    let listener = observed.workload.run(|| TcpListener::bind("127.0.0.1:80").expect("a free port"));
+    let ask = || {
+        let mut client = observed.workload.run(|| TcpStream::connect("127.0.0.1:80").expect("it listens"));
+        client.write_all(GET).expect("open");
+        client
+    };
+    let _first = ask();
+    let (mut server, _) = listener.accept().expect("a client");
+    thread::sleep(POLL);
+    server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").expect("open");
+
+    let unanswered = || ENDS.map(|end| counts(&observed.world.agent_metrics(), end, "http")[2]);
+    let [at_client, at_server] = unanswered();
+
+    // If each got twice the time of that poll, the older one would be first.
+    let (_poll, _accepted) = (ask(), listener.accept().expect("a client"));
+    thread::sleep(Duration::from_secs(3));
+    let _queued = ask();
+    let later = until("a request is unanswered at the server", || Some(unanswered()).filter(|now| now[1] > at_server));
+    assert_eq!(later, [at_client, at_server + 1]);
+}
+
+#[test]
 fn the_codes_of_errors_are_counted_at_their_client() {
     let observed = Observed::new("requests-reasons");
     let _redis = observed.serve(6379, "exec redis-server --save '' --maxmemory 1");

@@ -17,7 +17,7 @@ use warren_agent_ebpf::{
 };
 use warren_measurements::Distribution;
 
-use super::{EXPIRE, EXPIRE_STREAM, RequestMaps, queues};
+use super::{EXPIRE, EXPIRE_STREAM, IS_QUEUED, RequestMaps, queues};
 use crate::{Error, Maps, describe, invoke::Invoker, monotonic_now, tcp::Overdue};
 
 /// Time after which a request is unanswered, unless such waits are usual on its edge.
@@ -63,9 +63,16 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
         let of_edge = || timeout(&requests.by_edge.get(&socket.edge, 0).unwrap_or(Requests::NONE));
         Duration::from_nanos(asked_ns) + *timeouts.entry(socket.edge).or_insert_with(of_edge) < now
     };
-    for (cookie, socket) in &sockets {
-        if socket.conversation.is_pending() && is_late(socket, socket.conversation.asked_ns) {
-            program.run([*cookie, socket.conversation.asked_ns])?;
+    // However long the polls of a server take, a request that it has not accepted is none.
+    let queue_program = Invoker::open(maps, IS_QUEUED)?;
+    let is_stuck_in_queue = |cookie, asked_ns| match &queue_program {
+        Some(is_queued) if Duration::from_nanos(asked_ns) + MIN_TIMEOUT < now => is_queued.ask([cookie, 0]),
+        _ => Ok(false),
+    };
+    for (cookie, socket) in sockets.iter().filter(|(_, socket)| socket.conversation.is_pending()) {
+        let asked_ns = socket.conversation.asked_ns;
+        if is_late(socket, asked_ns) || (socket.edge.kind == SERVED && is_stuck_in_queue(*cookie, asked_ns)?) {
+            program.run([*cookie, asked_ns])?;
         }
     }
 
