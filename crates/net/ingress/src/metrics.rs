@@ -156,6 +156,7 @@ impl Metrics {
             !services.is_empty()
         });
         self.routes.retain(|service| counts.values().any(|services| services.contains_key(service)));
+        self.routes.check_use();
     }
 
     /// Records a copy of a request. `result` is the status code of the response, or the reason why there is none.

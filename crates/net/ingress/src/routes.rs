@@ -20,6 +20,10 @@ use warren_telemetry::{Measurement, Series, exponential};
 const MAX_PER_SERVICE: usize = 32;
 /// Maximum number of routes of all services. Each takes 2 KiB here, and up to four series in every report to the leader.
 const MAX_PER_NODE: usize = 512;
+/// The number of routes from which a service may have no room for a new one: the learner keeps as many first segments.
+const CROWDED: usize = 24;
+/// The number of checks in a row without a request after which a route of such a service is forgotten: an hour's.
+const IDLE_CHECKS: u8 = 12;
 
 const OTHER: &str = "other";
 
@@ -70,6 +74,8 @@ struct RouteCounts {
     failed: u64,
     unanswered: u64,
     upstream: Histogram,
+    /// The number of checks since its last request.
+    idle_checks: u8,
 }
 
 // === impl ServiceSettings ===
@@ -145,6 +151,23 @@ impl RouteMetrics {
         self.retain(|service| !changed.contains(service));
     }
 
+    /// Forgets the routes that nobody asks for any more, where they keep others from being learned. Call it every 5 minutes.
+    pub(crate) fn check_use(&self) {
+        let RoutedServices { by_name, routes: all_routes, .. } = &mut *self.lock();
+        let is_node_full = *all_routes >= MAX_PER_NODE;
+        for RoutedService { learner, routes, .. } in by_name.values_mut() {
+            let before = routes.len();
+            routes.retain(|_, counts| {
+                counts.idle_checks = counts.idle_checks.saturating_add(1);
+                counts.idle_checks <= IDLE_CHECKS || (before < CROWDED && !is_node_full)
+            });
+            if routes.len() < before {
+                *all_routes -= before - routes.len();
+                learner.retain(&Vec::from_iter(routes.keys().map(String::as_str)));
+            }
+        }
+    }
+
     /// Forgets all but some services.
     pub(crate) fn retain(&self, is_wanted: impl Fn(&str) -> bool) {
         let mut services = self.lock();
@@ -177,12 +200,13 @@ fn declared_route<'a>(settings: &'a v1::RouteSettings, path: &str) -> Option<&'a
 
 impl Default for RouteCounts {
     fn default() -> Self {
-        Self { ok: 0, failed: 0, unanswered: 0, upstream: Histogram::EMPTY }
+        Self { ok: 0, failed: 0, unanswered: 0, upstream: Histogram::EMPTY, idle_checks: 0 }
     }
 }
 
 impl RouteCounts {
     fn add(&mut self, request: &EndedRequest<'_>) {
+        self.idle_checks = 0;
         if request.is_abandoned {
             self.unanswered += 1;
         } else if request.status.is_server_error() {
@@ -272,6 +296,23 @@ mod tests {
         metrics.retain(|_| false);
         crawl("next");
         assert_eq!(routes(&metrics).len(), MAX_PER_SERVICE);
+    }
+
+    #[test]
+    fn routes_that_are_not_used_for_an_hour_make_room() {
+        let (metrics, settings) = (RouteMetrics::default(), v1::RouteSettings::default());
+        visit(&metrics, &settings, "api", "/rare", 200);
+        ('a'..='z').for_each(|first| visit(&metrics, &settings, "web", &format!("/{first}"), 200));
+        for _ in 0..=IDLE_CHECKS {
+            ["/a", "/checkout"].into_iter().for_each(|path| visit(&metrics, &settings, "web", path, 200));
+            assert!(!routes(&metrics).contains("web /checkout"));
+            metrics.check_use();
+        }
+        visit(&metrics, &settings, "web", "/checkout", 200);
+        assert_eq!(
+            Vec::from_iter(routes(&metrics)),
+            ["api /rare", "api other", "web /a", "web /checkout", "web other"]
+        );
     }
 
     #[test]

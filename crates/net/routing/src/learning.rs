@@ -9,6 +9,8 @@
 //! The first segments of a site are never taken for names, however many a scanner tries. There, the word with the fewest
 //! successes makes room for a new one.
 
+use crate::is_below;
+
 /// The number of successes from which a word is kept. A link with a secret is followed once or twice.
 const OFTEN: u32 = 5;
 
@@ -77,6 +79,12 @@ impl RouteLearner {
         }
     }
 
+    /// Forgets the words that lead to none of some routes, and so makes room for others.
+    pub fn retain(&mut self, routes: &[&str]) {
+        self.root.retain(routes);
+        self.places = self.root.size() - 1;
+    }
+
     /// Returns the route of a path, if it has one yet.
     #[must_use]
     pub fn route(&self, path: &str) -> Option<&str> {
@@ -135,6 +143,11 @@ impl Place {
         true
     }
 
+    fn retain(&mut self, routes: &[&str]) {
+        self.children.retain(|child| routes.iter().any(|route| is_below(route, &child.route)));
+        self.children.iter_mut().for_each(|child| child.retain(routes));
+    }
+
     /// Returns the number of places from this one on.
     fn size(&self) -> usize {
         1 + self.children.iter().map(Self::size).sum::<usize>()
@@ -154,7 +167,8 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether a segment consists of words, like `check-out`, `index.php` or `SayHello`.
-fn is_word(segment: &str) -> bool {
+#[must_use]
+pub fn is_word(segment: &str) -> bool {
     let mut parts = segment.split(['-', '_', '.']);
     segment.len() <= MAX_SEGMENT
         && parts.clone().count() <= MAX_PARTS

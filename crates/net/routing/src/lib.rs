@@ -20,7 +20,7 @@ use http::{HeaderValue, Request};
 use regex::bytes::{Regex, RegexBuilder};
 use warren_proto::v1;
 
-pub use learning::{RouteLearner, has_route};
+pub use learning::{RouteLearner, has_route, is_word};
 pub use rewrite::Rewrite;
 pub use spelling::{folded, forwarded, is_disguised};
 
