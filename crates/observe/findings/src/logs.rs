@@ -12,6 +12,7 @@
 
 mod kind;
 mod sample;
+mod targets;
 mod witnesses;
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};

@@ -19,7 +19,7 @@ const ERROR_WORDS: [&str; 15] = [
     "no space",
 ];
 
-const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+pub(super) const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /// The common statuses of success. Other numbers of three digits are more likely sizes or times.
 const SUCCESSES: [&str; 11] = ["200", "201", "202", "204", "206", "301", "302", "303", "304", "307", "308"];

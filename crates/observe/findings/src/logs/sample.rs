@@ -10,7 +10,7 @@ use pbjson_types::Timestamp;
 use warren_masking::Mask;
 use warren_proto::v1;
 
-use super::{RECENT, frequent_since};
+use super::{RECENT, frequent_since, targets::without_ids};
 
 /// The time before an onset that shows which lines are usual: as long as the steps of signals are kept.
 const BEFORE: Duration = Duration::from_secs(120);
@@ -52,11 +52,11 @@ impl LogSample {
         Timestamp { seconds: self.onset.saturating_sub(BEFORE).as_secs() as i64, nanos: 0 }
     }
 
-    /// Returns what a sample keeps of a line: its beginning, without secrets.
+    /// Returns what a sample keeps of a line: its beginning, without secrets and the IDs in requests.
     #[must_use]
     pub fn excerpt(line: v1::LogLine, mask: &Mask) -> v1::LogLine {
         let masked = mask.apply(&line.text);
-        let text = String::from_utf8_lossy(&masked);
+        let text = without_ids(&String::from_utf8_lossy(&masked));
         v1::LogLine { text: text[..text.floor_char_boundary(Self::WIDTH)].into(), ..line }
     }
 
