@@ -18,7 +18,7 @@
 pub(crate) mod figures;
 
 use warren_measurements::limits::{
-    ALWAYS_SLOW, BEYOND_CHANCE, LASTING, MOST, NOTICEABLE_DELAY, NOTICEABLE_SHARE, SEVERAL,
+    ALWAYS_SLOW, BEYOND_CHANCE, LASTING, MOST, NOTICEABLE_DELAY, NOTICEABLE_SHARE, SEVERAL, UNUSUAL_FACTOR,
 };
 use warren_proto::v1::Severity;
 
@@ -168,13 +168,22 @@ fn is_of_rejections(track: &Track, departure: Departure) -> bool {
 
 /// Returns since when more operations fail than is `usual`, if they still do.
 pub(crate) fn failing_since(track: &Track, usual: Option<Usual>, moment: Moment) -> Option<Departure> {
+    failures_since(track, usual, moment, unusual_from)
+}
+
+/// Like [`failing_since`], for any share that has doubled. A page makes dozens of calls, and fails if one of them does.
+pub(crate) fn failing_at_times_since(track: &Track, usual: Option<Usual>, moment: Moment) -> Option<Departure> {
+    failures_since(track, usual, moment, |usual_share| UNUSUAL_FACTOR * usual_share)
+}
+
+fn failures_since(track: &Track, usual: Option<Usual>, moment: Moment, limit: fn(f32) -> f32) -> Option<Departure> {
     let usual_share = usual.unwrap_or_default().failed_share;
     let marks =
         track.steps(..).rev().map(|(at, counts)| Mark { at, bad: counts.failed, all: counts.all.max(counts.failed) });
     // One step is enough: no pause of the machine turns a success into an error.
     let departure = find_departure(marks, usual_share, 1, moment)?;
 
-    let is_unusual = track.since(departure.onset).failed_share() >= unusual_from(usual_share);
+    let is_unusual = track.since(departure.onset).failed_share() >= limit(usual_share);
     is_unusual.then(|| track.dated(departure, moment.now))
 }
 

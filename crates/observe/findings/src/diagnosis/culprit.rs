@@ -44,6 +44,9 @@ const OUTLIER: f32 = 5.0;
 /// in 150 times.
 const MIN_CHANCES: f32 = 5.0;
 
+/// The seconds by which the mean time of a few calls varies on a busy machine.
+const JITTER: f32 = 0.002;
+
 /// The most services through which requests are traced back: two proxies, and their client.
 const MAX_HOPS: usize = 3;
 
@@ -133,6 +136,16 @@ pub(super) fn largest_client<'a>(view: View<'a>, server: Service<'a>, harm: Harm
     held.max_by(|(_, left), (_, right)| left.total_cmp(right)).map(|(client, _)| client)
 }
 
+/// Returns the reason for which most of a client's calls to it fail. A server counts no reasons itself.
+pub(super) fn reason_at_clients<'a>(view: View<'a>, server: Service<'a>, harm: Harm) -> Option<&'a str> {
+    view.services().find_map(|client| {
+        let mut subjects = client.signals.all(Measure::Calls).map(|(subject, _)| subject);
+        let subject =
+            subjects.find(|subject| view.peer(client, subject).is_some_and(|peer| peer.name == server.name))?;
+        client.signals.reason(subject, harm.from)
+    })
+}
+
 /// Whether it keeps its clients waiting without doing anything, as behind a lock.
 pub(super) fn is_idle(view: View<'_>, service: Service<'_>, harm: Harm) -> bool {
     let cpu = service.signals.get(Measure::Cpu, "").map_or(0.0, |cpu| cpu.since(harm.from).seconds);
@@ -158,7 +171,8 @@ pub(super) fn have_calls_changed(view: View<'_>, service: Service<'_>, peer: &st
     let counts = calls.since(harm.from);
     let is_alike = |now: f32, usual: f32| (usual / UNUSUAL_FACTOR..=usual * UNUSUAL_FACTOR).contains(&now);
     let rate = counts.all / view.seconds_since(harm.from);
-    counts.failed > 0.0 || !is_alike(rate, usual.rate) || !is_alike(counts.mean(), usual.mean)
+    let has_usual_time = is_alike(counts.mean(), usual.mean) || (counts.mean() - usual.mean).abs() < JITTER;
+    counts.failed > 0.0 || !is_alike(rate, usual.rate) || !has_usual_time
 }
 
 /// Returns how many of these calls a service makes for each of its requests, if that has surged.

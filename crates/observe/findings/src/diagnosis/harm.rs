@@ -61,7 +61,7 @@ impl Harm {
         let usual = view.usual(track).unwrap_or_default();
         let mut harm = Self { failed: 0.0, seconds: 0.0, ..self };
 
-        if view.was_failing_at(track, self.last) {
+        if view.was_failing_during(track, Departure { onset: self.onset, last: self.last }) {
             harm.failed = (counts.failed - usual.failed_share * counts.all).max(0.0);
             // They are not timed, but each has taken a second or more.
             harm.seconds = counts.unanswered;

@@ -145,7 +145,11 @@ impl Sentence<'_> {
     fn routes(&self, Symptom { fault, .. }: Symptom<'_>) -> Option<String> {
         let service = self.view.service(self.chain.services[0]).filter(|_| self.chain.route.is_none())?;
         let mut routes = self.view.faulty_routes(service);
-        routes.retain(|route| route.symptom.fault.fails() == fault.fails());
+        // A rare route may not have been asked for since an earlier fault.
+        routes.retain(|route| {
+            let own = route.symptom.fault;
+            own.fails() == fault.fails() && own.departure.last >= self.chain.departure.onset
+        });
         if !(1..=MAX_ROUTES).contains(&routes.len()) || !are_minority(service.signals, &routes, fault.departure.onset) {
             return None;
         }
@@ -176,8 +180,15 @@ impl Sentence<'_> {
         // An obstacle on the way clears the peer.
         let Some(culprit) = chain.culprit(view).filter(|_| ending.remark.is_none()) else { return ending };
         let name = self.name(culprit.name);
-        let condition =
-            || culprit::condition(view, culprit, chain.harm).map(|condition| format!("{name}: {condition}"));
+        // A suspect has told the reason already.
+        let has_own_errors = chain.suspect.is_none() && chain.harm.failed > 0.0;
+        let reason =
+            || has_own_errors.then(|| culprit::reason_at_clients(view, culprit, chain.harm))?.map(str::to_owned);
+        let condition = || {
+            culprit::condition(view, culprit, chain.harm)
+                .or_else(reason)
+                .map(|condition| format!("{name}: {condition}"))
+        };
         ending.remark = self.holder_of_connections(culprit).or_else(condition);
 
         // Failed look-ups end the chain at their client, and say all there is.

@@ -4,6 +4,7 @@
 //! It may also ignore what is usual, to explain a chronic fault: what has always been slow is explained by the peers that
 //! have always been slow.
 
+use warren_measurements::limits::COINCIDENT;
 use warren_proto::v1;
 use warren_spec::Stack;
 use warren_telemetry::stacks;
@@ -118,8 +119,13 @@ impl<'a> View<'a> {
         judge::failing_since(track, self.usual(track), self.evidence.moment())
     }
 
-    pub(super) fn was_failing_at(self, track: &Track, time: Seconds) -> bool {
-        judge::failing_since(track, self.usual(track), Moment { now: time, ..self.evidence.moment() }).is_some()
+    /// Whether operations were failing at the end of a fault. Failures that are too rare for a fault of their own must have
+    /// begun with it.
+    pub(super) fn was_failing_during(self, track: &Track, fault: Departure) -> bool {
+        let (usual, moment) = (self.usual(track), Moment { now: fault.last, ..self.evidence.moment() });
+        let has_begun_with_it = |rare: Departure| rare.onset.abs_diff(fault.onset) <= COINCIDENT;
+        judge::failing_since(track, usual, moment).is_some()
+            || judge::failing_at_times_since(track, usual, moment).is_some_and(has_begun_with_it)
     }
 
     pub(super) fn slow_since(self, track: &Track) -> Option<Departure> {

@@ -40,6 +40,9 @@ const WITH_OPEN_POLLS: f32 = 2.0;
 /// those of two routes on two nodes are pages that have become slow.
 const MAX_UNLEARNED: f32 = 24.0;
 
+/// The part of the unexpected long requests that a signal must have to be among their causes, as for any suspect.
+const MIN_PART_OF_TROUBLE: f32 = 0.25;
+
 /// The seconds without a long request of a quick route that end their trouble.
 const MAX_PAUSE: Seconds = 2 * ROUND;
 
@@ -140,7 +143,9 @@ impl<'a> Routes<'a> {
         let are_few = own.long < MARGIN * expected.long + SEVERAL as f32;
         let distance = |other: Counts| (other.long_seconds / other.long - own.long_seconds / own.long).abs();
         let are_like_polls = unexpected.long == 0.0 || distance(expected) <= distance(unexpected);
-        let mixture = (!are_few || !are_like_polls).then(|| Box::new(self.mixture(track, now)));
+        let are_beside_trouble = own.long < MIN_PART_OF_TROUBLE * unexpected.long;
+        let has_only_polls = are_few && (are_like_polls || are_beside_trouble);
+        let mixture = (!has_only_polls).then(|| Box::new(self.mixture(track, now)));
         Some(Excuse { times: true, mixture, waits: are_unanswered_polls(measure, own, expected) })
     }
 

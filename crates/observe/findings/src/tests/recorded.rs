@@ -117,3 +117,32 @@ fn a_fault_of_rejections_is_not_called_failures() {
     let fault = dashboard("release-rejects").fault_of_requests("app/dash").unwrap();
     assert_eq!(text::fault(&fault), "critical: 94 % are rejected");
 }
+
+/// Returns a recording of `web`, an nginx in front of Adminer and some scripts on `php`, which call `db`, and `pay` under TLS.
+fn adminer(name: &str) -> Evidence<'static> {
+    recordings(&Path::new(DIRECTORY).join("adminer")).remove(name).unwrap()
+}
+
+#[test]
+fn one_query_in_fifty_that_fails_explains_a_page_in_eight() {
+    let told = &sentences(&adminer("table-missing"), "s/web")[0];
+    assert!(told.ends_with("because 2 % of php's requests to db fail: unknown table (1146)"), "{told}");
+}
+
+#[test]
+fn a_database_whose_client_tolerates_its_errors_has_their_code() {
+    let told = &sentences(&adminer("table-missing-tolerated"), "s/db")[0];
+    assert!(told.starts_with("db fails 11 %") && told.ends_with("; db: unknown table (1146)"), "{told}");
+}
+
+#[test]
+fn a_peer_under_tls_is_not_named_for_its_jitter() {
+    let told = &sentences(&adminer("logins-locked"), "s/web")[0];
+    assert!(told.ends_with("because php rejects 66 % of web's requests"), "{told}");
+}
+
+#[test]
+fn a_route_of_an_earlier_fault_is_not_named() {
+    let told = &sentences(&adminer("wrong-port-after-hang"), "s/web")[0];
+    assert!(told.contains("connections to php are refused") && !told.contains("/updates"), "{told}");
+}

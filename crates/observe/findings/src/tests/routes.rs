@@ -169,6 +169,15 @@ fn a_peer_that_is_slow_as_often_as_there_are_polls_is_blamed() {
 }
 
 #[test]
+fn the_exports_of_a_peer_are_no_delay_while_other_requests_take_as_long() {
+    let pages = Visits { peer: "db", ..CHECKOUT };
+    let exports = Visits { route: "/export", count: 1, every: 6, milliseconds: 4000, ..pages };
+    let site = Site::default().run(120, &[FEW_PAGES, pages, exports, POLLS]);
+    let site = site.run(40, &[Visits { milliseconds: 5000, ..FEW_PAGES }, pages, exports, POLLS]);
+    assert_eq!(site.evidence().fault_of_requests("db"), None);
+}
+
+#[test]
 fn polls_hide_no_delay_of_other_routes() {
     for milliseconds in [300, 3000] {
         let site =
