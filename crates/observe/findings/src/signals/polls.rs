@@ -33,6 +33,9 @@ const WINDOW: Seconds = 60;
 /// The factor by which two counts of the same requests may differ. Nodes report at different times.
 const MARGIN: f32 = 1.1;
 
+/// The seconds by which their steps may differ.
+const SKEW: Seconds = 2 * STEP;
+
 /// The factor by which unanswered polls may outnumber those that have ended: as many may still go on.
 const WITH_OPEN_POLLS: f32 = 2.0;
 
@@ -140,7 +143,9 @@ impl<'a> Routes<'a> {
         let own = Some(track.whole(window(now))).filter(|own| own.long > 0.0)?;
         let [expected, unexpected] = [&self.polled, &self.quick].map(|routes| sum(routes, window(now)));
 
-        let are_few = own.long < MARGIN * expected.long + SEVERAL as f32;
+        // Many polls may end at once, and the ingress reports them in another step than the kernel.
+        let settled = track.whole(window(now).start() + SKEW..=now.saturating_sub(SKEW));
+        let are_few = settled.long < MARGIN * expected.long + SEVERAL as f32;
         let distance = |other: Counts| (other.long_seconds / other.long - own.long_seconds / own.long).abs();
         let are_like_polls = unexpected.long == 0.0 || distance(expected) <= distance(unexpected);
         let are_beside_trouble = own.long < MIN_PART_OF_TROUBLE * unexpected.long;

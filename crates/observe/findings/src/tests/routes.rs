@@ -28,6 +28,9 @@ const FEW_PAGES: Visits = Visits { count: 4, ..PAGES };
 struct Site {
     /// From when the kernel counts a request as unanswered.
     patience_ms: u64,
+    /// What the ingress has counted in the last step. Its counts reach the leader after the kernel's.
+    of_ingress: Vec<Series>,
+    is_ingress_late: bool,
     signals: Signals,
     now: Seconds,
     has_had_incident: bool,
@@ -35,13 +38,21 @@ struct Site {
 
 impl Default for Site {
     fn default() -> Self {
-        Self { patience_ms: 10_000, signals: Signals::default(), now: 0, has_had_incident: false }
+        Self {
+            patience_ms: 10_000,
+            of_ingress: Vec::new(),
+            is_ingress_late: false,
+            signals: Signals::default(),
+            now: 0,
+            has_had_incident: false,
+        }
     }
 }
 
 impl Site {
     fn run(mut self, seconds: Seconds, visits: &[Visits]) -> Self {
         for _ in 0..seconds / 2 {
+            std::mem::take(&mut self.of_ingress).iter().for_each(|series| self.report("web", series));
             for visits in
                 visits.iter().filter(|visits| self.now.is_multiple_of(visits.every)).copied().collect::<Vec<_>>()
             {
@@ -80,11 +91,19 @@ impl Site {
             series.retain(|(_, series)| !series.metric.ends_with("_seconds"));
         }
         for (service, series) in series {
-            let signal = topic::signal(series.metric).unwrap();
-            let increase = Baselines::default().increase(&series, true, Duration::ZERO).unwrap();
-            let topic = topic::Topic::new(signal, &series.labels);
-            self.signals.of(service.to_owned()).add(self.now, signal, &topic, &increase);
+            if self.is_ingress_late && series.metric.contains("ingress") {
+                self.of_ingress.push(series);
+            } else {
+                self.report(service, &series);
+            }
         }
+    }
+
+    fn report(&mut self, service: &str, series: &Series) {
+        let signal = topic::signal(series.metric).unwrap();
+        let increase = Baselines::default().increase(series, true, Duration::ZERO).unwrap();
+        let topic = topic::Topic::new(signal, &series.labels);
+        self.signals.of(service.to_owned()).add(self.now, signal, &topic, &increase);
     }
 
     fn evidence(&self) -> Evidence<'_> {
@@ -140,6 +159,17 @@ fn polls_that_begin_before_any_route_is_learned_are_no_incident() {
     let pages = Visits { route: "other", ..FEW_PAGES };
     let polls = Visits { route: "other", count: 1, every: 4, milliseconds: 6000, ..POLLS };
     assert!(!Site::default().run(60, &[pages]).run(90, &[pages, polls]).has_had_incident);
+}
+
+#[test]
+fn polls_that_end_at_once_are_no_incident_before_the_ingress_has_reported_them() {
+    let polls = Visits { count: 1, every: 6, peer: "events", ..POLLS };
+    let more = Visits { count: 6, every: 12, milliseconds: 8000, ..polls };
+    for start in (60..120).step_by(12) {
+        let site =
+            Site { is_ingress_late: true, patience_ms: 24_000, ..Site::default() }.run(start, &[FEW_PAGES, polls]);
+        assert!(!site.run(60, &[FEW_PAGES, polls, more]).has_had_incident, "{start}");
+    }
 }
 
 #[test]
