@@ -30,6 +30,12 @@ const MAX_LETTERS: usize = 15;
 /// The most parts of a segment, as in `admin-ajax.php`. More make a title or a passphrase.
 const MAX_PARTS: usize = 3;
 
+/// The most hyphens and underscores in a segment. The codes of meetings and shared links have two, as in `abc-defg-hij`.
+const MAX_HYPHENS: usize = 1;
+
+/// The number of letters from `a` to `f` that make a hexadecimal number. The longest such words, like `defaced`, have 7.
+const HEXADECIMAL: usize = 8;
+
 /// The most consonants in a row, as in `html`. Random letters soon have more.
 const MAX_CONSONANTS: usize = 4;
 
@@ -172,7 +178,12 @@ pub fn is_word(segment: &str) -> bool {
     let mut parts = segment.split(['-', '_', '.']);
     segment.len() <= MAX_SEGMENT
         && parts.clone().count() <= MAX_PARTS
-        && parts.all(|part| is_pronounceable(part.as_bytes()))
+        && segment.matches(['-', '_']).count() <= MAX_HYPHENS
+        && parts.all(|part| is_pronounceable(part.as_bytes()) && !is_hexadecimal(part))
+}
+
+fn is_hexadecimal(part: &str) -> bool {
+    part.len() >= HEXADECIMAL && part.bytes().all(|letter| letter.is_ascii_hexdigit())
 }
 
 fn is_pronounceable(letters: &[u8]) -> bool {
@@ -197,7 +208,7 @@ mod tests {
 
     /// Returns a different word for each number.
     fn word(number: usize) -> String {
-        let syllable = |digit: char| format!("{}a", char::from(b"bdfghklmnp"[digit as usize - '0' as usize]));
+        let syllable = |digit: char| format!("{}a", char::from(b"rstghklmnp"[digit as usize - '0' as usize]));
         number.to_string().chars().map(syllable).collect()
     }
 
@@ -212,7 +223,11 @@ mod tests {
             ("/api/v1/users/7/orders/9", "/api/*/users/*"),
             ("/reset/kQzRtYwPLmXa", "/reset/*"),
             ("/reset/qzxvbnmkwp", "/reset/*"),
-            ("/hook/deadbeefcafebabeface", "/hook/*"),
+            ("/hook/deadbeefcafe", "/hook/*"),
+            ("/meet/abc-defg-hij", "/meet/*"),
+            ("/room/brave_purple_otter", "/room/*"),
+            ("/wp-admin/admin-ajax.php", "/wp-admin/admin-ajax.php"),
+            ("/feed", "/feed"),
             ("/share/correct-horse-battery-staple", "/share/*"),
             ("/mail/ada@example.com", "/mail/*"),
             ("/caf%C3%A9", "/*"),
