@@ -222,7 +222,7 @@ impl RouteCounts {
     fn export(&self, service: &str, route: &str, series: &mut Vec<Series>) {
         let results = [("ok", self.ok), ("failed", self.failed), ("unanswered", self.unanswered)];
         for (result, count) in results.into_iter().filter(|(_, count)| *count > 0) {
-            let labels = [("backend", service), ("route", route), ("result", result)];
+            let labels = [("service", service), ("route", route), ("result", result)];
             series.push(Series::new(
                 "warren_ingress_route_requests_total",
                 &labels,
@@ -230,7 +230,7 @@ impl RouteCounts {
             ));
         }
         if self.upstream.count() > 0 {
-            let labels = [("backend", service), ("route", route)];
+            let labels = [("service", service), ("route", route)];
             let durations = Measurement::from(exponential(&self.upstream));
             series.push(Series::new("warren_ingress_route_duration_seconds", &labels, durations));
         }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     fn routes(metrics: &RouteMetrics) -> BTreeSet<String> {
-        let name = |series: &Series| ["backend", "route"].map(|label| series.labels.get(label).unwrap()).join(" ");
+        let name = |series: &Series| ["service", "route"].map(|label| series.labels.get(label).unwrap()).join(" ");
         metrics.series().iter().map(name).collect()
     }
 
