@@ -161,6 +161,38 @@ fn heavy_logging_neither_blocks_containers_nor_fills_disks() {
 }
 
 #[test]
+fn the_nodes_search_logs() {
+    let world = World::with_warren("log-search");
+    let script = "echo '-x [Error 1'; seq 20000; head -c 40000 /dev/zero | tr '\\0' x; echo ' error 2'; \
+        trap 'exit 0' TERM; until [ -e /tmp/go ]; do sleep 0.05; done; echo hay; echo 'error 3'; sleep 1000 & wait";
+    world.create("web", 1, &[], script);
+    let found = |line: &str| -> Vec<String> {
+        let output = world.warren_line(line).succeeded();
+        output
+            .lines()
+            .map(|line| line.rsplit(" | ").next().unwrap_or_default().trim_start_matches('x').to_owned())
+            .collect()
+    };
+    until("all is written", || (found("service logs web --grep error") == [" error 2"]).then_some(()));
+    assert_eq!(found("stack logs --grep ERROR --ignore-case"), ["-x [Error 1", " error 2"]);
+    assert_eq!(logs(&world, &["container", "logs", "web-1", "--grep", "-x [E"]).0, "-x [Error 1\n");
+    // A client that only filtered the tail would find nothing.
+    assert_eq!(found("service logs web --grep 1999 --tail 2"), ["19998", "19999"]);
+
+    let follower = Follower::start(&world, &["container", "logs", "web-1", "--follow", "--grep", "error 3"]);
+    let _ = world.warren_line("container exec web-1 -- touch /tmp/go").succeeded();
+    assert_eq!(follower.until("the new match", |line| line == "error 3").len(), 1);
+    let (stamped, _) = logs(&world, &["container", "logs", "web-1", "--grep", "hay", "--timestamps"]);
+    let time = stamped.split(' ').next().expect("a time");
+    assert_eq!(found(&format!("service logs web --until {time} --tail 1")), [" error 2"]);
+
+    for (options, why) in [(["--until=1m", "--follow"], "--follow"), (["--grep", "a\nb"], "line break")] {
+        let refused = world.warren(&[&["service", "logs", "web"][..], &options].concat());
+        assert!(refused.code == 2 && refused.stderr.contains(why), "{}", refused.stderr);
+    }
+}
+
+#[test]
 fn long_log_lines_are_not_split() {
     let world = World::with_warren("long-lines");
     let script = "head -c 40000 /dev/zero | tr '\\0' x; echo END; echo a; echo b; trap 'exit 0' TERM; while :; do sleep 0.05; done";

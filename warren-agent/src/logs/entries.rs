@@ -30,6 +30,12 @@ pub(crate) fn parse(line: &[u8]) -> Option<(SystemTime, LogLine)> {
     Some((SystemTime::try_from(time).ok()?, line))
 }
 
+/// Returns the text of an entry that holds a whole line, or its end. This is much faster than [`parse`].
+pub(super) fn final_text(entry: &[u8]) -> Option<&[u8]> {
+    let mut parts = entry.splitn(4, |byte| *byte == b' ').skip(2);
+    parts.next().filter(|flag| *flag == b"F").and(parts.next())
+}
+
 /// Returns the paths of a container's log files, oldest first.
 pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     let mut older: Vec<(u32, PathBuf)> = fs::read_dir(directory)

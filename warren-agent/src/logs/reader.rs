@@ -10,10 +10,11 @@ use std::{
 };
 
 use tokio::sync::mpsc;
+use warren_findings::logs::Search;
 use warren_proto::v1::LogLine;
 
 use super::{
-    entries::{Assembler, files, parse},
+    entries::{Assembler, files, final_text, parse},
     is_written,
 };
 
@@ -25,6 +26,8 @@ const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 const BATCH_LINES: usize = 256;
 /// Size in bytes from which no further line is added to a batch.
 const BATCH_BYTES: usize = 256 << 10;
+/// Number of bytes that are read, and searched, at once. They fit into a processor's cache.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Selects lines of a container's log.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +38,10 @@ pub(crate) struct Query {
     pub(crate) tail: Option<usize>,
     /// Returns only lines that were written since then.
     pub(crate) since: Option<SystemTime>,
+    /// Returns only lines that were written before then.
+    pub(crate) until: Option<SystemTime>,
+    /// Returns only the lines that match, of which `tail` then counts.
+    pub(crate) search: Option<Search>,
 }
 
 /// Lines that are sent together.
@@ -79,20 +86,50 @@ impl Reader {
     fn take(&mut self, parsed: Option<(SystemTime, LogLine)>) -> Option<LogLine> {
         let (time, entry) = parsed?;
         let (time, line) = self.assembler.push(time, entry)?;
-        self.is_wanted(time).then_some(line)
+        self.select(time, line)
     }
 
-    fn is_wanted(&self, time: SystemTime) -> bool {
-        self.query.since.is_none_or(|since| time >= since)
+    /// Returns a line, if the query asks for it.
+    fn select(&self, time: SystemTime, mut line: LogLine) -> Option<LogLine> {
+        let Query { since, until, search, .. } = &self.query;
+        if since.is_some_and(|since| time < since) || until.is_some_and(|until| time >= until) {
+            return None;
+        }
+        if let Some(search) = search {
+            // The rest of an overlong line may not match, and the next match must not be taken for it.
+            line.partial = false;
+            return search.matches(&line.text).then_some(line);
+        }
+        Some(line)
+    }
+
+    /// Reads into `entry`, and returns whether that is complete. A search skips entries without parsing them.
+    fn read_entry(&mut self) -> io::Result<bool> {
+        let Some(file) = &mut self.file else { return Ok(false) };
+        // While a line waits for its end, any entry may be a part of a match.
+        let search = self.query.search.as_ref().filter(|_| self.assembler.waiting_since().is_none());
+        loop {
+            if let Some(search) = search
+                && self.entry.is_empty()
+            {
+                let skippable = search.skippable(file.fill_buf()?);
+                file.consume(skippable);
+            }
+            if file.read_until(b'\n', &mut self.entry)? == 0 || !self.entry.ends_with(b"\n") {
+                return Ok(false);
+            }
+            // The text may have been found in the entry's time, or the entry may only have crossed the buffer's end.
+            match (search, final_text(&self.entry)) {
+                (Some(search), Some(text)) if !search.matches(text) => self.entry.clear(),
+                _ => return Ok(true),
+            }
+        }
     }
 
     /// Returns the next line, if there is one.
     fn next(&mut self) -> io::Result<Option<LogLine>> {
         loop {
-            while let Some(file) = &mut self.file
-                && file.read_until(b'\n', &mut self.entry)? > 0
-                && self.entry.ends_with(b"\n")
-            {
+            while self.read_entry()? {
                 let parsed = parse(&self.entry);
                 self.entry.clear();
                 if let Some(line) = self.take(parsed) {
@@ -117,7 +154,7 @@ impl Reader {
             if opened.as_ref().and_then(|file| file.metadata().ok()).is_some_and(|found| found.ino() != next.0) {
                 continue;
             }
-            self.file = opened.map(BufReader::new);
+            self.file = opened.map(|file| BufReader::with_capacity(BUFFER_BYTES, file));
             self.is_last_read = false;
             self.entry.clear();
         }
@@ -146,7 +183,7 @@ impl Reader {
     /// Returns the lines that are still incomplete.
     fn begun(&mut self) -> Vec<LogLine> {
         let rest: Vec<_> = self.assembler.rest().collect();
-        rest.into_iter().filter(|(time, _)| self.is_wanted(*time)).map(|(_, line)| line).collect()
+        rest.into_iter().filter_map(|(time, line)| self.select(time, line)).collect()
     }
 
     /// Returns the last `tail` lines that are there. A line in several parts counts as one.
@@ -244,8 +281,8 @@ pub(crate) async fn read(
         let idle = batch.at_end && batch.lines.is_empty();
         if batch.at_end && !running {
             batch.lines.append(&mut reader.rest());
-        } else if idle && was_idle {
-            // Send an incomplete line after a while: its end may take long.
+        } else if idle && was_idle && query.search.is_none() {
+            // Send an incomplete line after a while: its end may take long. A search needs all of it.
             batch.lines.append(&mut reader.begun());
         }
         was_idle = idle;
@@ -277,7 +314,7 @@ mod tests {
         let write = |lines| fs::write(directory.path().join(FILE), "2026-11-22T10:00:00Z stdout F a\n".repeat(lines));
         for (follow, rest) in [(false, 1), (true, 4)] {
             write(2 * BATCH_LINES).expect("writable");
-            let query = Query { follow, tail: Some(BATCH_LINES + 1), since: None };
+            let query = Query { follow, tail: Some(BATCH_LINES + 1), ..Query::default() };
             let mut reader = Reader::new(directory.path().to_owned(), query);
             assert_eq!(reader.batch().expect("readable").lines.len(), BATCH_LINES);
             write(2 * BATCH_LINES + 3).expect("writable");
@@ -343,7 +380,42 @@ mod tests {
         let at: prost_types::Timestamp = "2026-01-01T00:00:02.5Z".parse().expect("a time");
         let since = SystemTime::try_from(at).ok();
         assert_eq!(texts(directory.path(), &Query { since, ..query.clone() }), ["", "four", "two "]);
+        assert_eq!(texts(directory.path(), &Query { until: since, ..query.clone() }), ["zero", "one"]);
         assert_eq!(texts(Path::new("/none"), &query), [""; 0]);
+    }
+
+    fn searching(text: &str) -> Query {
+        let search = warren_proto::v1::LogSearch { text: text.to_owned(), ignore_case: false };
+        Query { search: Search::new(&search).ok(), ..Query::default() }
+    }
+
+    #[test]
+    fn a_search_finds_what_filtering_all_lines_finds() {
+        // Lines of changing lengths, so that the buffer ends at each place of an entry. Some are in two parts, with a
+        // line of the other stream between them.
+        let mut log = String::new();
+        for number in 0..30_000 {
+            let filler = "x".repeat(number % 37);
+            log += &match number % 997 {
+                0 => format!("@ stdout P {filler} nee\n@ stderr F other\n@ stdout F dle {number}\n"),
+                1 => format!("@ stderr P {filler}\n@ stderr F stdout P 2026 {number}\n"),
+                _ if number % 5 == 0 => format!("@ stdout F {filler} needle {number}\n"),
+                _ => format!("@ stdout F {filler} hay {number}\n"),
+            };
+        }
+        let log = (log + "@ stdout P a needle without an end").replace('@', "2026-01-01T00:00:00Z");
+        let directory = tempfile::tempdir().expect("a directory");
+        let (older, newer) = log.split_at(log.find("other\n").expect("a split line") + 6);
+        fs::write(directory.path().join("log.1"), older).expect("writable");
+        fs::write(directory.path().join(FILE), newer).expect("writable");
+
+        let all = texts(directory.path(), &Query::default());
+        for text in ["needle", "needle 997", "2026", "stdout", "F ", "without an end", "absent"] {
+            let expected = Vec::from_iter(all.iter().filter(|line| line.contains(text)).cloned());
+            assert_eq!(texts(directory.path(), &searching(text)), expected, "{text}");
+        }
+        let last = texts(directory.path(), &Query { tail: Some(2), ..searching("needle") });
+        assert!(last.len() == 2 && last[0].ends_with(" needle 29995"), "{last:?}");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+use warren_findings::logs::Search;
 use warren_masking::Mask;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, dispatcher_client::DispatcherClient};
@@ -131,12 +132,17 @@ async fn upload_logs(
     request: v1::LogRequest,
 ) {
     let (sender, receiver) = mpsc::channel(16);
+    let time = |at: pbjson_types::Timestamp| {
+        SystemTime::try_from(prost_types::Timestamp { seconds: at.seconds, nanos: at.nanos }).ok()
+    };
+    // The manager has refused an invalid search.
+    let Ok(search) = request.search.as_ref().map(Search::new).transpose() else { return };
     let query = logs::Query {
         follow: request.follow,
         tail: request.tail.map(|tail| tail as usize),
-        since: request.since.and_then(|since| {
-            SystemTime::try_from(prost_types::Timestamp { seconds: since.seconds, nanos: since.nanos }).ok()
-        }),
+        since: request.since.and_then(time),
+        until: request.until.and_then(time),
+        search,
     };
     let (kept, service, id) = (logs.clone(), request.service_id, request.container_id);
     let waiting = id.clone();

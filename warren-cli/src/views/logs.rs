@@ -7,6 +7,7 @@ use std::{
 };
 
 use clap::Args;
+use warren_findings::logs::{InvalidSearch, Search};
 use warren_proto::v1::{self, LogStream};
 
 use crate::{
@@ -28,6 +29,15 @@ pub(crate) struct LogArguments {
     /// Only lines since a timestamp, like 2026-11-22T10:00:00Z, or a relative time, like 10m.
     #[arg(long, value_parser = time::past)]
     since: Option<pbjson_types::Timestamp>,
+    /// Only lines before a timestamp, or a relative time.
+    #[arg(long, value_parser = time::past, conflicts_with = "follow")]
+    until: Option<pbjson_types::Timestamp>,
+    /// Only lines that contain this plain text. The nodes search, and --tail counts the matches.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = searched_text)]
+    grep: Option<String>,
+    /// Let --grep match in upper and lower case.
+    #[arg(long, requires = "grep")]
+    ignore_case: bool,
     /// Show timestamps.
     #[arg(long, short)]
     timestamps: bool,
@@ -46,6 +56,11 @@ fn tail(text: &str) -> Result<Tail, std::num::ParseIntError> {
     (text != "all").then(|| text.parse()).transpose()
 }
 
+fn searched_text(text: &str) -> Result<String, InvalidSearch> {
+    let search = v1::LogSearch { text: text.to_owned(), ignore_case: false };
+    Search::new(&search).map(|_| search.text)
+}
+
 /// The containers whose logs are shown.
 pub(crate) enum Of {
     Container(String),
@@ -57,11 +72,14 @@ pub(crate) enum Of {
 /// Writes the lines of containers.
 pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArguments) -> Result<(), Error> {
     let of_several = !matches!(of, Of::Container(_));
-    let LogArguments { follow, tail, since, .. } = arguments;
+    let LogArguments { follow, tail, since, until, ignore_case, .. } = arguments;
     if follow {
         warn_of_silent_nodes(client, &of).await?;
     }
-    let mut request = v1::StreamLogsRequest { follow, tail: tail.flatten(), since, ..Default::default() };
+    let search = arguments.grep.map(|text| v1::LogSearch { text, ignore_case });
+    let mut request =
+        v1::StreamLogsRequest { follow, tail: tail.flatten(), since, until, search, ..Default::default() };
+    let is_selected = selection(&request);
     match of {
         Of::Container(name) => request.container = client.qualify(&name),
         Of::Service(name) => request.service = client.qualify(&name),
@@ -80,6 +98,7 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     let mut held = Vec::new();
     loop {
         match lines.message().await {
+            Ok(Some(response)) if !response.line.as_ref().is_none_or(&is_selected) => {}
             Ok(Some(response)) if arguments.follow || !of_several => written.write(&response),
             Ok(Some(response)) => held.push(response),
             Ok(None) => break,
@@ -98,6 +117,18 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     }
     written.end();
     failed
+}
+
+/// Returns a test for the lines that a request asks for. Managers and nodes of earlier releases send the others too.
+fn selection(request: &v1::StreamLogsRequest) -> impl Fn(&v1::LogLine) -> bool + use<> {
+    let in_order = |time: pbjson_types::Timestamp| (time.seconds, time.nanos);
+    let until = request.until.map(in_order);
+    // The text was checked as an argument.
+    let search = request.search.as_ref().and_then(|search| Search::new(search).ok());
+    move |line| {
+        let is_in_time = until.is_none() || line.time.map(in_order) < until;
+        is_in_time && search.as_ref().is_none_or(|search| search.matches(&line.text))
+    }
 }
 
 async fn warn_of_silent_nodes(client: &ClientArguments, of: &Of) -> Result<(), Error> {

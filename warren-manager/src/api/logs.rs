@@ -10,6 +10,7 @@ use std::{
 use tokio::{sync::mpsc, task::JoinSet};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
+use warren_findings::logs::Search;
 use warren_proto::v1::{self, logs_server};
 use warren_spec::Stack;
 
@@ -89,6 +90,26 @@ fn slot_of(state: &State, reference: &str) -> Option<(Arc<Service>, u32)> {
     Some((Arc::clone(state.service_named(&stack, service)?), slot))
 }
 
+/// Returns a request to a node for the same lines, of no container yet.
+fn selection(request: &v1::StreamLogsRequest) -> v1::LogRequest {
+    let v1::StreamLogsRequest { tail, since, until, masked, .. } = *request;
+    v1::LogRequest { tail, since, until, masked, search: request.search.clone(), ..Default::default() }
+}
+
+fn validate(request: &v1::StreamLogsRequest) -> Result<(), Invalid> {
+    if request.masked && request.follow {
+        // A line would be sent in parts, and a secret may change meanwhile.
+        return Err(Invalid::new("masked", "cannot be combined with follow"));
+    }
+    if request.until.is_some() && request.follow {
+        return Err(Invalid::new("until", "cannot be combined with follow"));
+    }
+    match request.search.as_ref().map(Search::new) {
+        Some(Err(why)) => Err(Invalid::new("search.text", why.to_string())),
+        Some(Ok(_)) | None => Ok(()),
+    }
+}
+
 /// Names a container as tables do, with its short id.
 fn label(container: &Container) -> String {
     let (service, id) = (&container.service_name, warren_spec::short_id(container.id.as_str()));
@@ -121,14 +142,8 @@ impl Logs {
         to: LogSender,
     ) -> Result<(), MissingLogs> {
         let missing = |why: Status| self.missing(&node, label(&container), &why);
-        let wanted = v1::LogRequest {
-            container_id: container.id.to_string(),
-            follow: request.follow,
-            tail: request.tail,
-            since: request.since,
-            masked: request.masked,
-            ..Default::default()
-        };
+        let wanted =
+            v1::LogRequest { container_id: container.id.to_string(), follow: request.follow, ..selection(&request) };
         let about = v1::StreamLogsResponse {
             container_id: container.id.to_string(),
             service_name: container.service_name.clone(),
@@ -177,10 +192,7 @@ impl Logs {
         let wanted = v1::LogRequest {
             service_id: service.id.to_string(),
             except: known.containers_of(&service.id).map(|container| container.id.to_string()).collect(),
-            tail: request.tail,
-            since: request.since,
-            masked: request.masked,
-            ..Default::default()
+            ..selection(&request)
         };
         let about = v1::StreamLogsResponse {
             service_name: service.spec.name.clone(),
@@ -230,10 +242,7 @@ impl Logs {
             id: format!("{:032x}", self.0.environment.random()),
             container_id: if slot.is_none() { id.to_owned() } else { String::new() },
             service_id: slot.as_ref().map(|(service, _)| service.id.to_string()).unwrap_or_default(),
-            tail: request.tail,
-            since: request.since,
-            masked: request.masked,
-            ..Default::default()
+            ..selection(request)
         };
         self.1.reach(&node, &self.0.liveness).await.ok()?;
         let mut lines = self.1.logs(&node, wanted).await.ok()?;
@@ -362,10 +371,7 @@ impl logs_server::Logs for Logs {
         request: Request<v1::StreamLogsRequest>,
     ) -> Result<Response<Self::StreamLogsStream>, Status> {
         let request = request.into_inner();
-        if request.masked && request.follow {
-            // A line would be sent in parts, and a secret may change meanwhile.
-            return Err(Error::from(Invalid::new("masked", "cannot be combined with follow")).into());
-        }
+        validate(&request).map_err(Error::from)?;
         let state = self.0.store.read().await.map_err(super::status)?;
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let responses = Response::new(Box::pin(ReceiverStream::new(receiver)) as Self::StreamLogsStream);

@@ -12,6 +12,7 @@
 
 mod kind;
 mod sample;
+mod search;
 mod targets;
 mod witnesses;
 
@@ -21,7 +22,11 @@ pub use warren_masking::Mask;
 use warren_measurements::limits::{COINCIDENT, SEVERAL};
 
 use self::kind::{LineKind, server_error};
-pub use self::{sample::LogSample, witnesses::read_witnesses};
+pub use self::{
+    sample::LogSample,
+    search::{InvalidSearch, Search},
+    witnesses::read_witnesses,
+};
 
 /// The time within which [`frequent`] assumes an onset. A chronic fault has none, and its lines are counted per minute.
 pub const RECENT: Duration = Duration::from_secs(60);
@@ -139,6 +144,12 @@ impl<'a> FrequentLine<'a> {
             self.text = text;
         }
     }
+}
+
+/// Whether two lines differ only in their numbers and ids.
+#[must_use]
+pub fn are_alike(one: &str, other: &str) -> bool {
+    pattern(one) == pattern(other)
 }
 
 /// Returns the words of a line that are not numbers or ids.
