@@ -10,14 +10,66 @@
   local responses(filter='') = nodes('5m').rate('warren_ingress_responses_total', 'host, stack, backend', filter),
   local abandoned = nodes('5m').rate('warren_ingress_abandoned_requests_total', 'host, stack, backend'),
 
+  // Nodes that are meant to be out of service, by the label `node`: drained ones, and those that have just begun a reboot.
+  local shuttingDown(offset='') = 'max by (node) (warren_node_condition{%s, condition="shutting_down"}%s == 1)' % [c.managerSelector, offset],
+  local inMaintenance = '(max by (node) (warren_node_availability{%s, availability="drained"})\n  or (%s unless %s))' % [
+    c.managerSelector,
+    shuttingDown(),
+    shuttingDown(' offset ' + c.rebootTime),
+  ],
+  local nodesInMaintenance = 'label_replace(%s, "name", "$1", "node", "(.+)")' % inMaintenance,
+  // An agent that is down has no series, so its node is the one that it had last.
+  local agentsInMaintenance = '(last_over_time(warren_probes_absent{%s}[1d]) and on (node) %s)' % [c.agentSelector, inMaintenance],
+
+  // Without the leader's labels, so that an alert lasts through an election.
+  local problems(filter) = 'max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{%s, %s})' % [c.managerSelector, filter],
+  local problem = '{{ $labels.kind }}: {{ $labels.object }} %(name)s. `warren problems` says why, and what to do next.' % qualified,
+
   prometheusAlerts+:: {
     groups+: [
+      {
+        name: 'warren-problems',
+        rules: [
+          alert(
+            'WarrenServiceFails', 'critical', '30s',
+            problems('severity="critical", kind="requests_failing"'),
+            'The requests of a service fail',
+            'The requests of %(name)s fail. `warren why %(name)s` says why, and how to undo the change that came before.' % qualified,
+          ),
+          alert(
+            'WarrenCriticalProblem', 'critical', '2m',
+            '%s\n  unless on (object, name) label_replace(%s, "object", "node", "", "")' % [
+              problems('severity="critical", kind!~"requests_failing|node_down"'),
+              nodesInMaintenance,
+            ],
+            'The cluster has a critical problem',
+            problem,
+          ),
+          alert(
+            'WarrenBackupFails', 'warning', null,
+            problems('severity="warning", kind=~"backup_.*"'),
+            'A backup has failed, or is overdue',
+            '{{ $labels.kind }}. `warren backup ls` and `warren problems` say why.',
+          ),
+          alert(
+            'WarrenProblem', 'warning', '15m',
+            // Nodes, managers, backups and missing containers have alerts of their own.
+            problems('severity="warning", object!~"node|manager", kind!~"backup_.*|service_degraded"'),
+            'The cluster has a lasting problem',
+            problem,
+          ),
+        ],
+      },
       {
         name: 'warren-control-plane',
         rules: [
           alert(
             'WarrenTargetDown', 'critical', '2m',
-            '%s\n  or %s' % [promql.down(c.managerSelector, c.pushSilence), promql.down(c.agentSelector, c.pushSilence)],
+            '%s\n  or ((%s)\n  unless on (job, instance) %s)' % [
+              promql.down(c.managerSelector, c.pushSilence),
+              promql.down(c.agentSelector, c.pushSilence),
+              agentsInMaintenance,
+            ],
             'A Warren process cannot be scraped',
             '{{ $labels.job }} on {{ $labels.instance }} has not answered for two minutes. Running containers are not affected.',
           ),
@@ -61,19 +113,23 @@
         rules: [
           alert(
             'WarrenNodeDown', 'critical', '2m',
-            'warren_nodes_total{%s, status="down"} > 0' % c.managerSelector,
+            '(%(down)s - on () group_left () count(%(problems)s\n  and on (name) %(planned)s)\n  or %(down)s) > 0' % {
+              down: 'warren_nodes_total{%s, status="down"}' % c.managerSelector,
+              problems: problems('kind="node_down"'),
+              planned: nodesInMaintenance,
+            },
             'Nodes are down',
             '{{ $value }} nodes send no heartbeat (`warren node ls`). Their containers are started on other nodes where possible.',
           ),
           alert(
             'WarrenNodeCondition', 'warning', '2m',
-            'warren_node_condition{%s} == 1' % c.managerSelector,
+            'warren_node_condition{%s} == 1\n  unless on (node) %s' % [c.managerSelector, inMaintenance],
             'A node has a problem',
             '{{ $labels.node }}: {{ $labels.condition }}. `warren node inspect {{ $labels.node }}` says why. Without containerd, disk space or its network a node is given no containers.',
           ),
           alert(
             'WarrenTelemetryStale', 'warning', '2m',
-            'warren_telemetry_age_seconds{%s} > %g' % [c.managerSelector, c.telemetryStale],
+            'warren_telemetry_age_seconds{%s} > %g\n  unless on (node) %s' % [c.managerSelector, c.telemetryStale, inMaintenance],
             'A node sends no telemetry',
             'The last telemetry from {{ $labels.node }} is {{ $value | humanizeDuration }} old. Its counts arrive when it is back.',
           ),

@@ -38,6 +38,12 @@ function(c, nodes) {
 
   containers: [
     alert(
+      'WarrenDiskFills', 'warning', '5m',
+      'max by (%s, path) (warren_container_disk_usage_ratio{%s}) > %g' % [workload, c.measuredSelector, c.diskUsed],
+      'A disk is nearly full',
+      'The file system at {{ $labels.path }} of ' + whose + ' is {{ $value | humanizePercentage }} full.',
+    ),
+    alert(
       'WarrenOomKills', 'warning', null,
       nodes('15m').increase('warren_container_oom_kills_total', workload) + ' > 0',
       'Processes run out of memory',

@@ -13,6 +13,8 @@
     managerLabels: 'instance, host_name, service_instance_id',
     // Time without a push after which a process is down.
     pushSilence: '3m',
+    // Time for which a node that has shut down in order raises no alert.
+    rebootTime: '15m',
 
     // Seconds. With --metrics-lean, no quantile is above these values of startSlow and dnsSlow.
     logSyncSlow: 0.512,
@@ -26,6 +28,7 @@
     connectsFailing: 0.05,
     requestsFailing: 0.05,
     periodsThrottled: 0.25,
+    diskUsed: 0.9,
     // Seconds per second.
     throttled: 0.05,
     preempted: 0.25,

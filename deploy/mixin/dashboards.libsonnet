@@ -1,146 +1,128 @@
+// The dashboard of a cluster.
 {
   local c = $._config,
   local g = import 'grafana.libsonnet',
-  local target = g.target,
-  local graph = g.graph,
-  local stat = g.stat,
   local promql = import 'promql.libsonnet',
-  local quantiles(q, metric, by, legend) = [target(q.quantile(phi, metric, by), 'p%d %s' % [phi * 100, legend]) for phi in [0.5, 0.99]],
+  local targets = import 'targets.libsonnet',
+  local graph = g.graph,
+  local bars = g.bars,
 
-  local node = '%s, node=~"$node"' % c.nodeSelector,
   local manager = c.managerSelector,
-  local nodes = promql.relayed(node, '$__rate_interval', c.managerLabels, c.dashboardStep),
+  local node = ', node=~"$node"',
   local stack = ', stack=~"$stack"',
-  local services = nodes { scope:: stack },
-  local managers = promql.managers(manager, '$__rate_interval'),
+  local ofManagers(range) = promql.managers(manager, range),
+  local ofNodes(range) = promql.relayed(c.nodeSelector + node, range, c.managerLabels, c.dashboardStep),
+  local ofServices(range) = ofNodes(range) { scope:: stack },
+  // What only the agents export, and not the leader.
+  local ofAgents(range) = promql.agents(c.measuredSelector + node, range) { scope:: stack },
 
   // A service of a cluster, or a workload of another engine: labels that a series lacks are empty.
-  local workload = 'namespace, workload, stack, service',
-  local workloadLegend = '{{namespace}}{{stack}} {{workload}}{{service}}',
-  local common = (import 'common-panels.libsonnet')(services, '', workload, workloadLegend),
+  local workload = ['namespace', 'stack', 'workload', 'service'],
+  local cluster = targets(ofManagers, []),
+  local nodes = targets(ofNodes, ['node']),
+  local sites = targets(ofServices, ['host', 'stack', 'backend']),
+  local common = (import 'common-panels.libsonnet')(targets(ofServices, workload), targets(ofAgents, workload)),
+
+  // Only the leader exports them.
+  local problems(severity) = 'sum(warren_problems{%s, severity="%s"})\n  or 0 * sum(warren_problems{%s})' % [manager, severity, manager],
+  local problemLabels = ['severity', 'object', 'stack', 'name', 'kind'],
+
+  // A series for each manager.
+  local perManager(expr, legend) = g.target(promql.withMachine(expr), '{{machine}} ' + legend),
+  local managerTimes(metric) =
+    local q = ofManagers('$__rate_interval');
+    local by = 'job, instance, host_name';
+    [perManager('(%s) > 0' % q.typical(metric, by), '{{statistic}}'), perManager('%s > 0' % q.quantile(0.99, metric, by), 'p99')],
 
   local rows = [
     {
+      title: 'Is anything wrong?',
+      panels: [
+        g.alarm('Critical problems', problems('critical'), 'red', 'no leader', 'Users notice them now.'),
+        g.alarm('Warnings', problems('warning'), 'orange', 'no leader'),
+        g.since(
+          'Problems',
+          '1000 * min by (%s) (warren_problem_start_timestamp_seconds{%s})' % [std.join(', ', problemLabels), manager],
+          problemLabels,
+          '-',
+          'Those of the whole cluster. `warren problems` has their causes, and what to do next.'
+        ),
+        graph('Failing requests', 'percentunit', [
+          sites.share('warren_ingress_responses_total', ', code=~"5.."', 'warren_ingress_responses_total', 'at the ingress'),
+          common.failingShare,
+        ], 'Share of the requests that failed: of each site, and of each service.'),
+      ],
+    },
+    { title: 'Services', panels: common.services },
+    { title: 'Timed in the kernel', panels: common.timings },
+    {
       title: 'Cluster',
       panels: [
-        stat('Nodes', 'short', [target('sum by (status) (warren_nodes_total{%s})' % manager, '{{status}}')]),
-        stat('Services', 'short', [target('max(warren_services_total{%s})' % manager, 'services')]),
-        stat('Containers', 'short', [target('sum by (state) (warren_containers_total{%s})' % manager, '{{state}}')]),
-        stat('Pending containers', 'short', [target('max(warren_scheduling_pending{%s})' % manager, 'pending')]),
+        g.stat('Nodes', 'short', [g.now('sum by (status) (warren_nodes_total{%s})' % manager, '{{status}}')]),
+        g.stat('Services', 'short', [g.now('max(warren_services_total{%s})' % manager, 'services')]),
+        g.stat('Containers', 'short', [g.now('sum by (state) (warren_containers_total{%s})' % manager, '{{state}}')]),
+        g.stat('Pending containers', 'short', [g.now('max(warren_scheduling_pending{%s})' % manager, 'pending')]),
+        graph('Disks of services', 'percentunit', [
+          targets(ofAgents, workload).of('max by (%s, path) (%s)' % [std.join(', ', workload), ofAgents('').series('warren_container_disk_usage_ratio')], ['path']),
+        ], 'Used share of the file systems that containers have mounted for writing.'),
+        bars('Backups', [cluster.count('warren_backups_total', ['result'])]),
+        graph('Age of the last complete backup', 's', [
+          g.highest('time() - (max(warren_backup_last_success_timestamp_seconds{%s}) > 0)' % manager, ['backup'], ofManagers('').zero),
+        ]),
+        graph('Certificates expire in', 's', [
+          g.target('bottomk(10, min by (stack, name) (warren_certificate_expiry_timestamp_seconds{%s}) - time())' % (manager + stack), '{{stack}} {{name}}'),
+        ]) { fieldConfig+: { defaults+: { noValue: 'No certificates' } } },
       ],
     },
     {
-      title: 'Containers, timed in the kernel',
-      panels: [
-        graph(
-          o.title, 's', quantiles(nodes, 'warren_container_%s_duration_seconds' % o.name, 'node', '{{node}}'), o.description
-        )
-        for o in [
-          { name: 'create', title: 'Create', description: "Time of the OCI runtime's create command." },
-          { name: 'start', title: 'Start', description: "Time from the OCI runtime's start command to the first instruction of the container's process." },
-          { name: 'stop', title: 'Stop', description: 'From the first stop signal to the end of the last process.' },
-        ]
-      ] + [
-        graph('Phases, median', 's', [
-          target('histogram_quantile(0.5, sum by (phase, le) (rate(warren_container_phase_duration_seconds_bucket{%s}[$__rate_interval])))' % node, '{{phase}}'),
-        ], 'Time of each phase of starting a container.'),
-        graph('Container exits', 'cps', [
-          target(nodes.rate('warren_container_exits_total', 'reason'), '{{reason}}'),
-          target(nodes.rate('warren_container_start_failures_total', 'reason'), 'failed {{reason}}'),
-        ]),
-        graph('Slow stops', 'cps', [
-          target(nodes.rate('warren_container_sigterm_ignored_total', 'node'), 'signal ignored, {{node}}'),
-          target(nodes.rate('warren_container_stop_escalations_total', 'node'), 'killed, {{node}}'),
-        ]),
-        graph('Container restarts', 'cps', [target(managers.rate('warren_container_restarts_total', 'stack, service', stack), '{{stack}} {{service}}')]),
-        graph('Scheduling latency', 's', quantiles(managers, 'warren_scheduling_latency_seconds', 'instance', '')),
-      ],
-    },
-    {
-      title: 'Containers, by workload',
-      panels: [
-        graph('Start', 's', quantiles(services, 'warren_container_start_duration_seconds', workload, workloadLegend)),
-        graph('Stop', 's', quantiles(services, 'warren_container_stop_duration_seconds', workload, workloadLegend)),
-        graph('Failures', 'cps', [
-          target(services.rate('warren_container_exits_total', workload + ', reason', ', reason=~"error|oom"'), workloadLegend + ' {{reason}}'),
-          target(services.rate('warren_container_start_failures_total', workload), workloadLegend + ' not started'),
-        ]),
-        graph('Stop signal ignored', 'cps', [
-          target(services.rate('warren_container_sigterm_ignored_total', workload), workloadLegend),
-        ], 'These containers are killed after the stop timeout.'),
+      title: 'Containers',
+      panels: common.containers + [
+        bars('Restarts', [cluster.count('warren_container_restarts_total', ['stack', 'service'], stack)]),
+        graph('Start, by node', 's', nodes.times('warren_container_start_duration_seconds')),
+        graph('Phases of a start', 's', [targets(ofNodes, ['phase']).typical('warren_container_phase_duration_seconds')]),
+        graph('Scheduling latency', 's', managerTimes('warren_scheduling_latency_seconds')),
       ],
     },
     {
       title: 'Ingress',
       panels: [
-        graph('HTTP requests', 'reqps', [target(services.rate('warren_ingress_requests_total', 'host, stack, backend'), '{{host}} {{stack}} {{backend}}')]),
-        graph('HTTP duration', 's', quantiles(services, 'warren_ingress_request_duration_seconds', 'host, stack, backend', '{{host}} {{stack}} {{backend}}')),
-        graph('HTTP errors', 'short', [
-          target(services.increase('warren_ingress_responses_total', 'host, stack, backend, code', ', code=~"[45].."'), '{{host}} {{stack}} {{backend}} {{code}}'),
-        ]),
+        graph('HTTP requests', 'reqps', [sites.rate('warren_ingress_requests_total')]),
+        bars('HTTP errors', [sites.count('warren_ingress_responses_total', ['code'], ', code=~"[45].."')]),
+        graph('HTTP duration', 's', sites.times('warren_ingress_request_duration_seconds')),
         graph(
-          'Time to respond', 's', quantiles(services, 'warren_ingress_upstream_duration_seconds', 'host, stack, backend', '{{host}} {{stack}} {{backend}}'),
+          'Time to respond', 's', sites.times('warren_ingress_upstream_duration_seconds'),
           'Time until the container begins to respond, without the transfer to the client.'
         ),
         graph('Avoided containers', 'short', [
-          target('sum by (node, stack, service) (1 - warren_ingress_backend_up{%s, node=~"$node"%s})' % [c.agentSelector, stack], '{{stack}} {{service}}, from {{node}}'),
+          nodes.of('sum by (node, stack, service) (1 - %s)' % ofAgents('').series('warren_ingress_backend_up'), ['stack', 'service']),
         ], 'Ready containers that get no requests from the ingress of a node, because it could not reach them or they did not respond in time.'),
-        graph('HTTP connections', 'short', [target('sum by (node, state) (warren_ingress_connections{%s})' % node, '{{node}} {{state}}')]),
-        graph('Certificates expire in', 's', [
-          target('min by (stack, name) (warren_certificate_expiry_timestamp_seconds{%s}) - time()' % (manager + stack), '{{stack}} {{name}}'),
-        ]),
-        graph('Certificate requests', 'short', [
-          target('sum by (result) (warren_acme_operations_total{%s})' % manager, '{{result}}'),
-        ], 'Requests to the ACME server since the managers started.'),
+        graph('HTTP connections', 'short', [nodes.gauge('warren_ingress_connections', ['state'])]),
+        bars('Certificate requests', [cluster.count('warren_acme_operations_total', ['result'])], 'Requests to the ACME server.'),
       ],
     },
-    {
-      title: 'DNS, seen in the kernel',
-      panels: [
-        graph('Queries', 'reqps', [target(services.rate('warren_dns_queries_total', workload + ', rcode'), workloadLegend + ' {{rcode}}')]),
-        graph('Duration', 's', quantiles(services, 'warren_dns_query_duration_seconds', workload, workloadLegend)),
-        graph('Failures', 'reqps', [target(services.rate('warren_dns_lookup_failures_total', workload + ', reason'), workloadLegend + ' {{reason}}')]),
-        graph('Retransmissions', 'pps', [
-          target(nodes.rate('warren_dns_retransmits_total', 'node'), 'retransmitted, {{node}}'),
-          target(nodes.rate('warren_dns_unmatched_responses_total', 'node'), 'unmatched, {{node}}'),
-        ]),
-      ] + common.names,
-    },
+    { title: 'Names', panels: common.dns },
   ] + common.rows + [
     {
       title: 'Control plane',
       panels: [
-        graph('API calls', 'reqps', [target(managers.rate('warren_api_requests_total', 'method, status'), '{{method}} {{status}}')]),
-        graph('API duration, p99', 's', [
-          target('histogram_quantile(0.99, sum by (method, le) (rate(warren_api_request_duration_seconds_bucket{%s}[$__rate_interval])))' % manager, '{{method}}'),
-        ]),
-        graph('Commit', 's', quantiles(managers, 'warren_raft_commit_duration_seconds', 'instance', '{{instance}}'), 'From proposal to reply.'),
-        graph('Log sync', 's', quantiles(managers, 'warren_raft_log_sync_duration_seconds', 'instance', '{{instance}}'), 'Time to write the Raft log to the disk.'),
+        graph('API calls', 'reqps', [cluster.rate('warren_api_requests_total', ['method', 'status'])]),
+        graph('API duration', 's', [cluster.p99('warren_api_request_duration_seconds', ['method'])]),
+        graph('Commit', 's', managerTimes('warren_raft_commit_duration_seconds'), 'From proposal to reply.'),
+        graph('Log sync', 's', managerTimes('warren_raft_log_sync_duration_seconds'), 'Time to write the Raft log to the disk.'),
         graph('Raft log', 'short', [
-          target('warren_raft_log_index{%s}' % manager, 'last, {{instance}}'),
-          target('warren_raft_applied_index{%s}' % manager, 'applied, {{instance}}'),
+          perManager('warren_raft_log_index{%s}' % manager, 'last'),
+          perManager('warren_raft_applied_index{%s}' % manager, 'applied'),
         ]),
         graph('Leader and sessions', 'short', [
-          target('warren_raft_is_leader{%s}' % manager, 'leads, {{instance}}'),
-          target('warren_agent_sessions{%s}' % manager, 'sessions, {{instance}}'),
+          perManager('warren_raft_is_leader{%s} > 0' % manager, 'leads'),
+          perManager('warren_agent_sessions{%s} > 0' % manager, 'sessions'),
         ]),
       ],
     },
     {
       title: 'Warren itself',
-      panels: [
-        graph('Memory', 'bytes', [
-          target('process_resident_memory_bytes{%s}' % s, '{{job}} {{instance}}')
-          for s in [manager, c.agentSelector]
-        ]),
-        graph('CPU', 'percentunit', [
-          target('rate(process_cpu_seconds_total{%s}[$__rate_interval])' % s, '{{job}} {{instance}}')
-          for s in [manager, c.agentSelector]
-        ]),
-        graph('Lost by probes', 'cps', [
-          target(nodes.rate('warren_probe_events_lost_total', 'node, probe, reason'), '{{node}} {{probe}} {{reason}}'),
-        ]),
-        graph('Age of telemetry', 's', [target('warren_telemetry_age_seconds{%s}' % manager, '{{node}}')]),
+      panels: common.processes([manager, c.agentSelector]) + common.probes(nodes) + [
+        graph('Age of telemetry', 's', [cluster.gauge('warren_telemetry_age_seconds', ['node'])]),
       ],
     },
   ],

@@ -13,8 +13,8 @@
     rate(metric, by, filter=''):: 'sum by (%s) (rate(%s))' % [by, q.samples(q.series(metric, filter))],
 
     // A series that began within the range counts with its whole value, if a scrape has lacked it: otherwise only the scrapes began.
-    increase(metric, by, filter='')::
-      local series = q.series(metric, filter);
+    // The other series count with the first of `changes` that they have.
+    local growth(series, by, changes) =
       local missedScrapes = 'min by (%(owner)s) (count_over_time(%(witness)s[%(range)s])) - on (%(owner)s) group_right () count_over_time(%(series)s[%(range)s])'
                             % { owner: owner, witness: '%s{%s}' % [witness, selector], series: series, range: range };
       std.join('\n', [
@@ -22,14 +22,46 @@
         '  ' + q.merge(series),
         '    unless ' + q.merge('%s offset %s' % [series, range]),
         '    and %s > 0' % q.merge(missedScrapes),
-        '  or increase(%s)' % q.samples(series),
-        ')',
+      ] + ['  or ' + change for change in changes] + [')']),
+
+    increase(metric, by, filter='')::
+      local series = q.series(metric, filter);
+      growth(series, by, ['increase(%s)' % q.samples(series)]),
+
+    // Whole events. `increase` extrapolates, and makes 1.33 of one, so it is only for series that were reset or have ended.
+    count(metric, by, filter='')::
+      local series = q.series(metric, filter);
+      growth(series, by, [
+        '%s - %s >= 0' % [q.merge(series), q.merge('%s offset %s' % [series, range])],
+        'round(increase(%s))' % q.samples(series),
       ]),
 
-    // Classic buckets: they are there whatever the server makes of native ones.
+    local rateOf(metric, by, filter) = 'sum by (%s) (rate(%s[%s]))' % [by, q.series(metric, filter), range],
+    local native(phi, metric, by, filter) = 'histogram_quantile(%g, %s)' % [phi, rateOf(metric, by, filter)],
+
+    // A store has a histogram as a native one, as classic buckets, or as both. The native one is finer.
     quantile(phi, metric, by, filter='')::
-      'histogram_quantile(%g, sum by (%s, le) (rate(%s[%s])))' % [phi, by, q.series(metric + '_bucket', filter), range],
+      '(%s\n  or histogram_quantile(%g, %s))' % [native(phi, metric, by, filter), phi, rateOf(metric + '_bucket', by + ', le', filter)],
+
+    // The median of a native histogram, else the mean; the label `statistic` says which. A median of classic buckets would be
+    // a guess: with --metrics-lean, the first one holds all DNS answers below 2 ms.
+    typical(metric, by, filter='')::
+      'label_replace(%s, "statistic", "median", "", "")\n  or ignoring (statistic) label_replace(%s / %s, "statistic", "mean", "", "")' % [
+        native(0.5, metric, by, filter),
+        rateOf(metric + '_sum', by, filter),
+        rateOf(metric + '_count', by, filter),
+      ],
+
+    // One series with the value 0, while the store has data of these processes.
+    zero:: '0 * count(%s{%s})' % [witness, selector],
   },
+
+  // Adds the label `machine` to the series of processes: the hostname of one that pushes, whose `instance` is an ID, else the
+  // scraped address. Prometheus has the hostname in target_info, VictoriaMetrics in each series.
+  withMachine(expr)::
+    local hostnames = 'topk by (job, instance) (1, target_info{host_name!=""})';
+    local joined = '(%s) * on (job, instance) group_left (host_name) %s\n  or on (job, instance) (%s)' % [expr, hostnames, expr];
+    'label_replace(label_replace(%s, "machine", "$1", "instance", "(.*)"), "machine", "$1", "host_name", "(.+)")' % joined,
 
   // The processes that do not answer, and those that have stopped pushing within the last hour.
   down(selector, silence)::

@@ -131,6 +131,15 @@ groups:
       ) > 2
     labels:
       severity: "warning"
+  - alert: "WarrenDiskFills"
+    annotations:
+      description: "The file system at {{ $labels.path }} of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} is {{ $value | humanizePercentage }} full."
+      summary: "A disk is nearly full"
+    expr: |
+      max by (node, namespace, workload, stack, service, path) (warren_container_disk_usage_ratio{job!="warren-manager"}) > 0.9
+    for: "5m"
+    labels:
+      severity: "warning"
   - alert: "WarrenOomKills"
     annotations:
       description: "The kernel killed {{ $value | humanize }} processes of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} in 15 minutes. Their containers may still run."
@@ -149,7 +158,8 @@ groups:
       description: "On {{ $labels.node }} one in a hundred container starts takes {{ $value | humanizeDuration }}, from the runtime to the first instruction of the container."
       summary: "Containers start slowly"
     expr: |
-      histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job!="warren-manager"}[5m]))) >= 8
+      (histogram_quantile(0.99, sum by (node) (rate(warren_container_start_duration_seconds{job!="warren-manager"}[5m])))
+        or histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job!="warren-manager"}[5m])))) >= 8
     for: "10m"
     labels:
       severity: "warning"
@@ -197,7 +207,8 @@ groups:
       description: "One in a hundred DNS answers for {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
       summary: "DNS answers are slow"
     expr: |
-      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job!="warren-manager"}[5m]))) >= 1
+      (histogram_quantile(0.99, sum by (node, namespace, workload, stack, service) (rate(warren_dns_query_duration_seconds{job!="warren-manager"}[5m])))
+        or histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job!="warren-manager"}[5m])))) >= 1
     for: "10m"
     labels:
       severity: "warning"

@@ -463,3 +463,78 @@ tests:
             exp_annotations:
               summary: TCP connections fail
               description: '100% of the connections of prod/web on n1 to db are not established.'
+
+  - name: a dead site is critical within a minute, also through an election
+    interval: 30s
+    input_series:
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m1", severity="critical", kind="requests_failing", object="service", stack="shop", name="front"}', values: '1 1 stale'}
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m2", severity="critical", kind="requests_failing", object="service", stack="shop", name="front"}', values: '_ _ 60x4'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: WarrenServiceFails
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: requests_failing, object: service, stack: shop, name: front}
+            exp_annotations:
+              summary: The requests of a service fail
+              description: The requests of shop/front fail. `warren why shop/front` says why, and how to undo the change that came before.
+
+  - name: backups, disks and other problems
+    interval: 1m
+    input_series:
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m1", severity="warning", kind="backup_overdue", object="cluster"}', values: '1x20'}
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m1", severity="warning", kind="job_failed", object="job", name="report"}', values: '1x20'}
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m1", severity="critical", kind="overlay_broken", object="node", name="n1"}', values: '1x20'}
+      - {series: 'warren_container_disk_usage_ratio{job="warren-agent", instance="a1", node="n1", service="db", path="/data"}', values: '0.93x20'}
+      - {series: 'warren_container_disk_usage_ratio{job="warren-agent", instance="a1", node="n1", service="web", path="/data"}', values: '0.8x20'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WarrenBackupFails
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: backup_overdue, object: cluster}
+            exp_annotations:
+              summary: A backup has failed, or is overdue
+              description: backup_overdue. `warren backup ls` and `warren problems` say why.
+      - eval_time: 20m
+        alertname: WarrenProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: job_failed, object: job, name: report}
+            exp_annotations:
+              summary: The cluster has a lasting problem
+              description: 'job_failed: job report. `warren problems` says why, and what to do next.'
+      - eval_time: 20m
+        alertname: WarrenCriticalProblem
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: overlay_broken, object: node, name: n1}
+            exp_annotations:
+              summary: The cluster has a critical problem
+              description: 'overlay_broken: node n1. `warren problems` says why, and what to do next.'
+      - eval_time: 20m
+        alertname: WarrenDiskFills
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, service: db, path: /data}
+            exp_annotations:
+              summary: A disk is nearly full
+              description: The file system at /data of db on n1 is 93% full.
+
+  - name: a drained node that is switched off raises nothing, and one that reboots only if it stays away
+    interval: 1m
+    input_series:
+      - {series: 'warren_node_availability{job="warren-manager", instance="m1", node="n1", availability="drained"}', values: '1x30'}
+      - {series: 'warren_node_availability{job="warren-manager", instance="m1", node="n2", availability="active"}', values: '1x30'}
+      - {series: 'warren_node_condition{job="warren-manager", instance="m1", node="n2", condition="shutting_down"}', values: '0 1x29'}
+      - {series: 'warren_nodes_total{job="warren-manager", instance="m1", role="worker", status="down"}', values: '0 0 2x28'}
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m1", severity="critical", kind="node_down", object="node", name="n1"}', values: '_ _ 120x28'}
+      - {series: 'warren_problem_start_timestamp_seconds{job="warren-manager", instance="m1", severity="critical", kind="node_down", object="node", name="n2"}', values: '_ _ 120x28'}
+      - {series: 'warren_telemetry_age_seconds{job="warren-manager", instance="m1", node="n1"}', values: '0+60x30'}
+      - {series: 'warren_probes_absent{job="warren-agent", instance="a1", node="n1", reason="none"}', values: '0 0 stale'}
+      - {series: 'warren_probes_absent{job="warren-agent", instance="a2", node="n2", reason="none"}', values: '0 0 stale'}
+      - {series: 'up{job="warren-agent", instance="a1"}', values: '1 1 0x28'}
+      - {series: 'up{job="warren-agent", instance="a2"}', values: '1 1 0x28'}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS[1h])', eval_time: 15m}
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="WarrenNodeCondition", instance="m1"}', value: 1}
+          - {labels: '{alertname="WarrenNodeDown", instance="m1"}', value: 1}
+          - {labels: '{alertname="WarrenTargetDown", instance="a2"}', value: 1}

@@ -1,5 +1,44 @@
 # Rendered from deploy/mixin: `cargo xtask mixin`.
 groups:
+- name: "warren-problems"
+  rules:
+  - alert: "WarrenServiceFails"
+    annotations:
+      description: "The requests of {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.name }} fail. `warren why {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.name }}` says why, and how to undo the change that came before."
+      summary: "The requests of a service fail"
+    expr: |
+      max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", severity="critical", kind="requests_failing"})
+    for: "30s"
+    labels:
+      severity: "critical"
+  - alert: "WarrenCriticalProblem"
+    annotations:
+      description: "{{ $labels.kind }}: {{ $labels.object }} {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.name }}. `warren problems` says why, and what to do next."
+      summary: "The cluster has a critical problem"
+    expr: |
+      max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", severity="critical", kind!~"requests_failing|node_down"})
+        unless on (object, name) label_replace(label_replace((max by (node) (warren_node_availability{job="warren-manager", availability="drained"})
+        or (max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} == 1) unless max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} offset 15m == 1))), "name", "$1", "node", "(.+)"), "object", "node", "", "")
+    for: "2m"
+    labels:
+      severity: "critical"
+  - alert: "WarrenBackupFails"
+    annotations:
+      description: "{{ $labels.kind }}. `warren backup ls` and `warren problems` say why."
+      summary: "A backup has failed, or is overdue"
+    expr: |
+      max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", severity="warning", kind=~"backup_.*"})
+    labels:
+      severity: "warning"
+  - alert: "WarrenProblem"
+    annotations:
+      description: "{{ $labels.kind }}: {{ $labels.object }} {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.name }}. `warren problems` says why, and what to do next."
+      summary: "The cluster has a lasting problem"
+    expr: |
+      max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", severity="warning", object!~"node|manager", kind!~"backup_.*|service_degraded"})
+    for: "15m"
+    labels:
+      severity: "warning"
 - name: "warren-control-plane"
   rules:
   - alert: "WarrenTargetDown"
@@ -10,9 +49,11 @@ groups:
       up{job="warren-manager"} == 0
         or (max by (job, instance) (max_over_time(up{job="warren-manager", via="otlp"}[1h]))
           unless max by (job, instance) (max_over_time(up{job="warren-manager", via="otlp"}[3m])))
-        or up{job="warren-agent"} == 0
+        or ((up{job="warren-agent"} == 0
         or (max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[1h]))
-          unless max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[3m])))
+          unless max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[3m]))))
+        unless on (job, instance) (last_over_time(warren_probes_absent{job="warren-agent"}[1d]) and on (node) (max by (node) (warren_node_availability{job="warren-manager", availability="drained"})
+        or (max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} == 1) unless max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} offset 15m == 1)))))
     for: "2m"
     labels:
       severity: "critical"
@@ -47,7 +88,8 @@ groups:
       description: "One in a hundred writes of the Raft log on {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
       summary: "A manager's disk is slow"
     expr: |
-      histogram_quantile(0.99, sum by (instance, le) (rate(warren_raft_log_sync_duration_seconds_bucket{job="warren-manager"}[5m]))) > 0.512
+      (histogram_quantile(0.99, sum by (instance) (rate(warren_raft_log_sync_duration_seconds{job="warren-manager"}[5m])))
+        or histogram_quantile(0.99, sum by (instance, le) (rate(warren_raft_log_sync_duration_seconds_bucket{job="warren-manager"}[5m])))) > 0.512
     for: "10m"
     labels:
       severity: "warning"
@@ -68,7 +110,10 @@ groups:
       description: "{{ $value }} nodes send no heartbeat (`warren node ls`). Their containers are started on other nodes where possible."
       summary: "Nodes are down"
     expr: |
-      warren_nodes_total{job="warren-manager", status="down"} > 0
+      (warren_nodes_total{job="warren-manager", status="down"} - on () group_left () count(max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", kind="node_down"})
+        and on (name) label_replace((max by (node) (warren_node_availability{job="warren-manager", availability="drained"})
+        or (max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} == 1) unless max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} offset 15m == 1))), "name", "$1", "node", "(.+)"))
+        or warren_nodes_total{job="warren-manager", status="down"}) > 0
     for: "2m"
     labels:
       severity: "critical"
@@ -78,6 +123,8 @@ groups:
       summary: "A node has a problem"
     expr: |
       warren_node_condition{job="warren-manager"} == 1
+        unless on (node) (max by (node) (warren_node_availability{job="warren-manager", availability="drained"})
+        or (max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} == 1) unless max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} offset 15m == 1)))
     for: "2m"
     labels:
       severity: "warning"
@@ -87,6 +134,8 @@ groups:
       summary: "A node sends no telemetry"
     expr: |
       warren_telemetry_age_seconds{job="warren-manager"} > 30
+        unless on (node) (max by (node) (warren_node_availability{job="warren-manager", availability="drained"})
+        or (max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} == 1) unless max by (node) (warren_node_condition{job="warren-manager", condition="shutting_down"} offset 15m == 1)))
     for: "2m"
     labels:
       severity: "warning"
@@ -182,6 +231,15 @@ groups:
       ) > 0
     labels:
       severity: "warning"
+  - alert: "WarrenDiskFills"
+    annotations:
+      description: "The file system at {{ $labels.path }} of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} is {{ $value | humanizePercentage }} full."
+      summary: "A disk is nearly full"
+    expr: |
+      max by (node, namespace, workload, stack, service, path) (warren_container_disk_usage_ratio{job!="warren-manager"}) > 0.9
+    for: "5m"
+    labels:
+      severity: "warning"
   - alert: "WarrenOomKills"
     annotations:
       description: "The kernel killed {{ $value | humanize }} processes of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} in 15 minutes. Their containers may still run."
@@ -200,7 +258,8 @@ groups:
       description: "On {{ $labels.node }} one in a hundred container starts takes {{ $value | humanizeDuration }}, from the runtime to the first instruction of the container."
       summary: "Containers start slowly"
     expr: |
-      histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job="warren-manager"}[5m]))) >= 8
+      (histogram_quantile(0.99, sum by (node) (rate(warren_container_start_duration_seconds{job="warren-manager"}[5m])))
+        or histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job="warren-manager"}[5m])))) >= 8
     for: "10m"
     labels:
       severity: "warning"
@@ -292,7 +351,8 @@ groups:
       description: "One in a hundred DNS answers for {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
       summary: "DNS answers are slow"
     expr: |
-      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-manager"}[5m]))) >= 1
+      (histogram_quantile(0.99, sum by (node, namespace, workload, stack, service) (rate(warren_dns_query_duration_seconds{job="warren-manager"}[5m])))
+        or histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-manager"}[5m])))) >= 1
     for: "10m"
     labels:
       severity: "warning"

@@ -1,4 +1,4 @@
-use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
+use std::{collections::BTreeMap, fs, net::TcpStream, path::Path, process::Command, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -70,26 +70,56 @@ impl Metrics {
     }
 }
 
+const NATIVE_HISTOGRAMS: &str = "--enable-feature=native-histograms";
+
 /// A Prometheus server that scrapes one endpoint every second.
 #[derive(Debug)]
 pub struct Prometheus {
     port: u16,
-    _process: Process,
+    /// The port that receives OTLP for it, if there is one.
+    otlp_port: u16,
+    processes: Vec<Process>,
 }
 
 impl Prometheus {
     /// Starts a Prometheus that scrapes the port `target`, optionally with native histograms.
     #[must_use]
     pub fn scraping(target: u16, directory: &Path, native_histograms: bool) -> Self {
-        let options: &[&str] = if native_histograms { &["--enable-feature=native-histograms"] } else { &[] };
-        Self::start(directory, &[("warren", target)], None, options)
+        let options: &[&str] = if native_histograms { &[NATIVE_HISTOGRAMS] } else { &[] };
+        Self::scraper(directory, &[("warren", target)], None, options)
     }
 
     /// Starts a Prometheus that scrapes several jobs and evaluates alerting rules every second. Consecutive ports
     /// with the same name are one job.
     #[must_use]
     pub fn with(directory: &Path, jobs: &[(&str, u16)], rules: &Path) -> Self {
-        Self::start(directory, jobs, Some(rules), &[])
+        Self::scraper(directory, jobs, Some(rules), &[])
+    }
+
+    /// Like [`Self::with`], but it drops the classic buckets of a histogram that is native too.
+    #[must_use]
+    pub fn with_native_histograms(directory: &Path, jobs: &[(&str, u16)], rules: &Path) -> Self {
+        Self::scraper(directory, jobs, Some(rules), &[NATIVE_HISTOGRAMS])
+    }
+
+    /// Starts a Prometheus that evaluates alerting rules every second, behind vmagent as a collector: that receives OTLP,
+    /// and passes it on by remote write. Debian builds Prometheus without its own receiver of OTLP.
+    #[must_use]
+    pub fn behind_collector(directory: &Path, rules: &Path) -> Self {
+        let mut store = Self::start(directory, &[], Some(rules), &["--web.enable-remote-write-receiver"]);
+        until("Prometheus answers", || store.series("up"));
+        store.otlp_port = free_port();
+        let mut command = Command::new(tool("victoria-metrics/usr/bin/vmagent"));
+        command
+            .arg(format!("-remoteWrite.url=http://127.0.0.1:{}/api/v1/write", store.port))
+            .arg(format!("-remoteWrite.tmpDataPath={}", directory.join("vmagent").display()))
+            .arg(format!("-httpListenAddr=127.0.0.1:{}", store.otlp_port))
+            // With several queues, samples would overtake each other.
+            .args(["-remoteWrite.forcePromProto", "-remoteWrite.flushInterval=200ms", "-remoteWrite.queues=1"])
+            .args(["-opentelemetry.usePrometheusNaming", "-loggerLevel=WARN"]);
+        store.processes.push(Process::start("vmagent", &mut command, directory));
+        until("the collector listens", || TcpStream::connect(("127.0.0.1", store.otlp_port)).ok());
+        store
     }
 
     /// Starts a VictoriaMetrics, which has the same API for queries, and translates names as Prometheus does.
@@ -102,19 +132,27 @@ impl Prometheus {
             .arg(format!("-httpListenAddr=127.0.0.1:{port}"))
             // Otherwise queries omit the latest 30 seconds.
             .args(["-search.latencyOffset=0", "-opentelemetry.usePrometheusNaming", "-loggerLevel=WARN"]);
-        let store = Self { port, _process: Process::start("victoria-metrics", &mut command, directory) };
+        let process = Process::start("victoria-metrics", &mut command, directory);
+        let store = Self { port, otlp_port: port, processes: vec![process] };
         until("VictoriaMetrics answers", || store.series("up"));
         store
     }
 
-    /// Returns the URL at which a store of [`Self::for_pushes`] receives OTLP.
+    /// Returns the URL at which a store of [`Self::for_pushes`] or [`Self::behind_collector`] receives OTLP.
     #[must_use]
     pub fn otlp_url(&self) -> String {
-        format!("http://127.0.0.1:{}/opentelemetry/v1/metrics", self.port)
+        format!("http://127.0.0.1:{}/opentelemetry/v1/metrics", self.otlp_port)
+    }
+
+    fn scraper(directory: &Path, jobs: &[(&str, u16)], rules: Option<&Path>, options: &[&str]) -> Self {
+        let prometheus = Self::start(directory, jobs, rules, options);
+        until("Prometheus has scraped", || (prometheus.query("min(up)") == Some(1.0)).then_some(()));
+        prometheus
     }
 
     fn start(directory: &Path, jobs: &[(&str, u16)], rules: Option<&Path>, options: &[&str]) -> Self {
         let port = free_port();
+        fs::create_dir_all(directory).expect("writable");
         let config = directory.join("prometheus.yml");
         let job = |targets: &[(&str, u16)]| {
             let addresses = Vec::from_iter(targets.iter().map(|(_, port)| format!("127.0.0.1:{port}")));
@@ -135,9 +173,7 @@ impl Prometheus {
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
             .arg("--log.level=warn")
             .args(options);
-        let prometheus = Self { port, _process: Process::start("prometheus", &mut command, directory) };
-        until("Prometheus has scraped", || (prometheus.query("min(up)") == Some(1.0)).then_some(()));
-        prometheus
+        Self { port, otlp_port: 0, processes: vec![Process::start("prometheus", &mut command, directory)] }
     }
 
     fn get(&self, path: &str, query: Option<&str>) -> Option<Value> {
@@ -159,6 +195,14 @@ impl Prometheus {
     #[must_use]
     pub fn series(&self, expression: &str) -> Option<usize> {
         Some(self.get("query", Some(expression))?["data"]["result"].as_array()?.len())
+    }
+
+    /// Labels and value of each series that an expression returns; `None` if the expression is invalid.
+    #[must_use]
+    pub fn samples(&self, expression: &str) -> Option<Vec<(Value, f64)>> {
+        let answer = self.get("query", Some(expression))?;
+        let sample = |result: &Value| Some((result["metric"].clone(), result["value"][1].as_str()?.parse().ok()?));
+        answer["data"]["result"].as_array()?.iter().map(sample).collect()
     }
 
     /// Value of an expression that returns one series; `None` if it returns no series.

@@ -2,6 +2,7 @@
 
 pub(crate) mod deployments;
 mod per_object;
+pub(crate) mod problems;
 mod scaling;
 
 use std::{sync::Mutex, time::Duration};

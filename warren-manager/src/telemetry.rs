@@ -20,7 +20,7 @@ use crate::{
     ids::NodeId,
     messages::convert,
     metrics::{ManagerMetrics, deployments},
-    state::{ContainerState, State},
+    state::{Availability, ContainerState, State},
     store::{Store, quorum_ok},
 };
 
@@ -277,6 +277,19 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
                 let labels = [KeyValue::new("node", hostname.clone()), KeyValue::new("condition", condition)];
                 gauge.observe(f64::from(u8::from(holds)), &labels);
             }
+        }
+    });
+    let state = store.clone();
+    meters.gauge("warren_node_availability", move |gauge| {
+        let Some(view) = led(&state) else { return };
+        for node in view.nodes() {
+            let availability = match node.availability {
+                Availability::Active => "active",
+                Availability::Cordoned => "cordoned",
+                Availability::Drained => "drained",
+            };
+            let hostname = KeyValue::new("node", node.description.hostname.clone());
+            gauge.observe(1.0, &[hostname, KeyValue::new("availability", availability)]);
         }
     });
     let (state, health) = (store.clone(), liveness.clone());

@@ -6,16 +6,19 @@ use warren_tests::{
     Cli as _, DnsServer, Docker, Prometheus, World, image_name, repeated_dns_query_script, until, without_settings,
 };
 
-use super::mixin::{alerts, deploy, panels, with_range};
+use super::{
+    dashboards::{panels, with_range},
+    mixin::{alerts, deploy},
+};
 
 const LIKE_A_JVM: &str = "trap 'exit 143' TERM; sleep 1000 & wait";
 
-fn push_to(url: &str) -> [&str; 6] {
+pub(super) fn push_to(url: &str) -> [&str; 6] {
     ["--otlp-endpoint", url, "--otlp-interval-s=1", "--otlp-signals=metrics", "--otlp-like-scrape", "--otlp-resources"]
 }
 
 /// Starts a Docker whose containers can only have the host's network. Returns the observer's option for it too.
-fn docker(world: &World) -> (Docker, String) {
+pub(super) fn docker(world: &World) -> (Docker, String) {
     let docker =
         Docker::start(world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &world.cgroup_parent()]);
     let option = format!("--docker-socket={}", docker.socket);
@@ -27,7 +30,7 @@ fn docker(world: &World) -> (Docker, String) {
 fn assert_shown(dashboard: &str, titles: [&str; 3], scraped: &Prometheus, pushed: &Prometheus) {
     let panels = panels(dashboard);
     assert!(titles.iter().all(|title| panels.iter().any(|(known, _)| known == title)));
-    // The comparison drops NaN.
+    // The comparison drops the series `none`.
     let has_values = |store: &Prometheus, query: &str| {
         store.series(&format!("({}) > 0", with_range(query, "10m"))).expect(query) > 0
     };
@@ -121,7 +124,7 @@ fn one_restart_under_docker_is_on_the_lean_dashboard_by_scrape_and_by_push() {
     ];
     assert_eq!(docker.run(&greedy).code, 137);
     until("there is an alert to compare", || scraped.query("ALERTS{alertname='WarrenOutOfMemory'}"));
-    assert_shown("warren-agent.json", ["Create, p99", "Start, p99", "Stop, p99"], &scraped, &pushed);
+    assert_shown("warren-agent.json", ["Create", "Start", "Stop"], &scraped, &pushed);
 
     until("it is in the graph", || pushed.query("traces_service_graph_request_total{client='web', server='web'} > 0"));
     assert_eq!(

@@ -13,10 +13,12 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use warren_telemetry::table::{self, Kind};
 use warren_tests::{
-    Cli as _, DnsServer, Docker, EXIT_ON_SIGTERM, Prometheus, World,
+    Cli as _, DnsServer, EXIT_ON_SIGTERM, Prometheus, World,
     cluster::{Manager, found, leader},
-    find, framed_query, image_name, repeated_dns_query_script, run, until,
+    find, framed_query, until,
 };
+
+use super::dashboards::{panels, with_range};
 
 pub(crate) fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
@@ -25,19 +27,6 @@ pub(crate) fn deploy() -> PathBuf {
 fn succeed(command: &mut Command) {
     let output = World::run(command);
     assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);
-}
-
-/// Queries of a dashboard, each with its panel's title.
-pub(crate) fn panels(dashboard: &str) -> Vec<(String, String)> {
-    let text = fs::read_to_string(deploy().join("grafana").join(dashboard)).expect("readable");
-    let dashboard: Value = serde_json::from_str(&text).expect("JSON");
-    let panels = dashboard["panels"].as_array().expect("panels");
-    let queries = panels.iter().flat_map(|panel| {
-        let title = panel["title"].as_str().unwrap_or_default();
-        let targets = panel["targets"].as_array().into_iter().flatten();
-        targets.map(move |target| (title.to_owned(), target["expr"].as_str().unwrap_or_default().to_owned()))
-    });
-    queries.collect()
 }
 
 /// Queries of the alerts, each with its alert's name.
@@ -82,13 +71,18 @@ fn the_documented_query_finds_an_oom_kill_before_the_first_scrape() {
             {"expr": query, "eval_time": "2h", "exp_samples": [{"labels": "{workload=\"new\"}", "value": 1}]},
         ],
     }]});
+    pass_in_promtool(&test);
+}
+
+/// Checks that promtool passes a file of tests.
+pub(super) fn pass_in_promtool(test: &Value) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(&file, test.to_string()).expect("writable");
     succeed(Command::new(find("promtool")).args(["test", "rules"]).arg(file.path()));
 }
 
 /// Metrics that a query uses, by their names in the table.
-fn metrics(query: &str) -> BTreeSet<&str> {
+pub(super) fn metrics(query: &str) -> BTreeSet<&str> {
     let words = query.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     words
         .filter(|word| word.starts_with("warren_") || word.starts_with("process_"))
@@ -102,76 +96,10 @@ fn metrics(query: &str) -> BTreeSet<&str> {
 }
 
 /// Checks that Warren exports the metrics of a query.
-fn uses_known_metrics((title, query): &(String, String)) {
+pub(super) fn uses_known_metrics((title, query): &(String, String)) {
     for name in metrics(query) {
         assert!(table::find(name).is_some(), "{title} asks for {name}, which nobody emits");
     }
-}
-
-/// Panels of both dashboards that have series only after a failure, or with some kernels.
-const OCCASIONAL: [&str; 2] = ["Failed connections", "Pressure"];
-
-#[test]
-fn dashboard_and_alert_queries_return_data() {
-    let world = World::with_warren("mixin");
-    let rules = deploy().join("prometheus/alerts.yaml");
-    let prometheus = Prometheus::with(
-        &world.path("manager"),
-        &[("warren-manager", world.manager_port), ("warren-agent", world.agent_port)],
-        &rules,
-    );
-    let panels = panels("warren.json");
-    let alerts = alerts(&prometheus);
-    assert!(panels.len() > 30 && alerts.len() == 33, "{} queries, {} alerts", panels.len(), alerts.len());
-    panels.iter().chain(&alerts).for_each(uses_known_metrics);
-    // Starts containers and stops one of them by SIGKILL, so that the metrics of these events have series.
-    let site = format!("mkdir -p /tmp/site; echo site >/tmp/site/index.html; httpd -h /tmp/site; {EXIT_ON_SIGTERM}");
-    world.create("web", 2, &[], &site);
-    let deaf = ["--restart", "never", "--stop-timeout", "1"];
-    world.create("deaf", 1, &deaf, "sleep 1000");
-    let _ = world.warren(&["service", "rm", "deaf", "--wait"]).succeeded();
-    let pem = world.path("tls.pem");
-    fs::write(&pem, crate::ingress::suites::certificate()).expect("writable");
-    let _ = world.warren(&["secret", "create", "tls", &pem.display().to_string()]).succeeded();
-    let create =
-        ["ingress", "create", "site", "--service", "web", "--port", "80", "--tls-secret", "tls", "--allow-http"];
-    let _ = world.warren(&create).succeeded();
-    let is_served = || run("curl", &["--silent", "--fail", "http://127.0.0.1/"]).code == 0;
-    until("the ingress forwards requests", || is_served().then_some(()));
-    // Panels that may be empty: no container sends DNS queries or connects, no certificate is requested, and nothing has failed.
-    let empty = [
-        "Queries",
-        "Duration",
-        "Failures",
-        "Container restarts",
-        "Lost by probes",
-        "HTTP requests",
-        "HTTP errors",
-        "Certificate requests",
-        "Connections",
-        "Time to connect, p99",
-        "TCP retransmissions",
-        "Traffic",
-        "Requests to peers",
-        "Failures of requests to peers",
-        "Response time of peers, p99",
-    ];
-    let nothing_to_show = |title: &str| empty.contains(&title) || OCCASIONAL.contains(&title);
-    for (title, query) in panels.iter().filter(|(title, _)| !nothing_to_show(title)) {
-        let query = with_range(query, "1m");
-        until(&format!("{title} shows something: {query}"), || prometheus.series(&query).filter(|series| *series > 0));
-    }
-    for (title, query) in panels.iter().filter(|(title, _)| nothing_to_show(title)) {
-        let query = with_range(query, "1m");
-        assert!(prometheus.series(&query).is_some(), "{title}: {query}");
-    }
-    let raised = prometheus.api("alerts").expect("alerts");
-    let raised = raised["data"]["alerts"].as_array().expect("a list").iter();
-    // Other alerts may be pending because a scrape saw a transient state; all of them need at least a minute to fire.
-    let raised = raised.filter(|alert| alert["state"] == "firing");
-    let names: BTreeSet<_> = raised.filter_map(|alert| alert["labels"]["alertname"].as_str()).collect();
-    // The alert for the container that ignores SIGTERM.
-    assert!(names.iter().all(|name| *name == "WarrenSigtermIgnored"), "{names:?}");
 }
 
 /// Queries in the manual, each with its page: indented lines, and code within sentences.
@@ -185,17 +113,6 @@ fn documented() -> Vec<(String, String)> {
         queries.extend(found.map(|query| (page.display().to_string(), query)));
     }
     queries
-}
-
-/// Fills in the variables of a dashboard's query, and sets the step of subqueries to the tests' scrape interval.
-pub(crate) fn with_range(query: &str, range: &str) -> String {
-    query
-        .replace("$__rate_interval", range)
-        .replace("$node", ".*")
-        .replace("$stack", ".*")
-        .replace("$namespace", ".*")
-        .replace("$workload", ".*")
-        .replace(":15s]", ":1s]")
 }
 
 #[test]
@@ -252,8 +169,8 @@ fn queries_count_once_when_a_leader_returns() {
     }
     for (title, metric, seconds) in [
         ("monitoring.md", "warren_dns_queries_total", 1.0),
-        ("Queries", "warren_dns_queries_total", 300.0),
-        ("Failures", FAILURES, 300.0),
+        ("DNS queries", "warren_dns_queries_total", 300.0),
+        ("Failed DNS queries", FAILURES, 1.0),
         ("Failing names", "warren_dns_name_failures_total", 1.0),
         ("WarrenDnsNameFails", "warren_dns_name_failures_total", 1.0),
     ] {
@@ -262,44 +179,4 @@ fn queries_count_once_when_a_leader_returns() {
         // Prometheus extrapolates by up to a step at each end.
         assert!((99.0..125.0).contains(&counted), "{title}: {counted}");
     }
-}
-
-#[test]
-fn the_dashboard_of_agents_shows_workloads_without_a_manager() {
-    let panels = panels("warren-agent.json");
-    panels.iter().for_each(uses_known_metrics);
-    let mut world = World::with_containerd("mixin-agent");
-    let _server = DnsServer::start(world.dns_port);
-    let parent = world.cgroup_parent();
-    let docker = Docker::start(&world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &parent]);
-    world.start_observer(&["--docker-socket", docker.socket.trim_start_matches("unix://")]);
-    let directory = world.path("prometheus");
-    fs::create_dir(&directory).expect("writable");
-    let rules = deploy().join("prometheus/agent-alerts.yaml");
-    let prometheus = Prometheus::with(&directory, &[("warren-agent", world.agent_port)], &rules);
-    for (name, query) in alerts(&prometheus) {
-        let exported = world.agent_metrics().text;
-        assert!(metrics(&query).iter().all(|metric| exported.contains(&format!("# TYPE {metric} "))), "{name}");
-        assert!(!query.contains("job=\"warren-manager") && prometheus.series(&query).is_some(), "{name}: {query}");
-    }
-
-    let serve = "httpd -p 8000; while :; do wget -q -O - http://127.0.0.1:8000/; sleep 1; done >/dev/null 2>&1 &";
-    let script = format!("{serve} {}", repeated_dns_query_script(world.dns_port));
-    for name in ["api-1", "api-2"] {
-        let labels = ["com.docker.compose.project=shop", "com.docker.compose.service=api"];
-        let options =
-            ["run", "--detach", "--network", "host", "--name", name, "--label", labels[0], "--label", labels[1]];
-        let _ = docker.run(&[&options[..], &[image_name(), "sh", "-c", &script]].concat()).succeeded();
-    }
-    let starts = || world.agent_metrics().sum("warren_container_start_duration_seconds_count", &["workload=\"api\""]);
-    until("the containers' names are known", || (starts() == 2.0).then_some(()));
-    let _ = docker.run(&["stop", "api-2"]).succeeded();
-    let selected = [("$__rate_interval", "1m"), ("$node", "node-1"), ("$namespace", "shop"), ("$workload", "api")];
-    for (title, query) in &panels {
-        let query = selected.into_iter().fold(query.clone(), |query, (name, value)| query.replace(name, value));
-        let least = usize::from(!OCCASIONAL.contains(&title.as_str()));
-        until(&format!("{title} has data: {query}"), || prometheus.series(&query).filter(|series| *series >= least));
-    }
-    let _ = docker.run(&["rm", "--force", "api-1", "api-2"]).succeeded();
-    let _ = world.agent.take().expect("it runs").terminate();
 }

@@ -6,6 +6,7 @@ mod collector;
 mod container_logs;
 mod counts;
 mod coverage;
+mod dashboards;
 mod few_series;
 mod findings;
 mod first_events;

@@ -1,8 +1,7 @@
 //! Keeps the list of problems up to date while nobody reads it, for its metric, for notifiers and for incidents.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use opentelemetry::KeyValue;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -49,20 +48,10 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// Creates it, and registers `warren_problems`.
+    /// Creates it, and registers the metrics of problems.
     pub(crate) fn new(sources: ProblemSources, collector: FindingsCollector, meters: &Meters) -> Self {
         let (latest, exported) = watch::channel(LatestProblems::None);
-        meters.gauge("warren_problems", move |gauge| {
-            let Some(list) = exported.borrow().clone() else { return };
-            // One series always exists, so that a sum tells no problems from no leader.
-            let mut counts = BTreeMap::from([((Severity::Critical, ProblemKind::RequestsFailing.name()), 0.0)]);
-            for problem in &list.problems {
-                *counts.entry((problem.severity(), problem.kind.clone().into())).or_default() += 1.0;
-            }
-            for ((severity, kind), count) in counts {
-                gauge.observe(count, &[KeyValue::new("severity", severity.word()), KeyValue::new("kind", kind)]);
-            }
-        });
+        crate::metrics::problems::register(meters, move || exported.borrow().clone());
         Self { sources, collector, latest, explanations: watch::Sender::default() }
     }
 

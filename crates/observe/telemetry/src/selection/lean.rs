@@ -10,12 +10,10 @@ use crate::{
 const DNS_DURATION: &str = "warren_dns_query_duration_seconds";
 
 /// Metrics of workloads that no panel or alert needs.
-const OMITTED: [&str; 10] = [
+const OMITTED: [&str; 8] = [
     "warren_container_accept_wait_seconds",
-    "warren_container_disk_usage_ratio",
     "warren_container_limit_usage_ratio",
     "warren_container_ready_duration_seconds",
-    "warren_container_requests_rejected_total",
     "warren_dns_failures_total",
     "warren_tcp_connections_open",
     "warren_tcp_request_errors_total",
