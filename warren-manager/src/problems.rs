@@ -11,6 +11,7 @@ use warren_proto::v1;
 pub(crate) use self::memory::ProblemMemory;
 use crate::{
     blobs::BlobStore,
+    clock::Timestamp,
     control::{liveness::Liveness, notifications::Notifications},
     faults,
     history::History,
@@ -59,6 +60,12 @@ impl ProblemSources {
         examiner.add_changes(&mut survey.explanations, self.store.now());
         causes::add_log_lines(&mut survey.explanations, &self.memory.log_lines());
         survey
+    }
+
+    /// Brings the counts of an open incident up to date: its failures `until` a time, and its log lines.
+    pub(crate) fn measure(&self, part: &mut v1::Incident, state: &State, until: Timestamp, now: Timestamp) {
+        self.history.measure(part, state, until, now);
+        self.memory.log_lines().count_in(part);
     }
 
     /// Asks the managers which blobs they have, and remembers the result.

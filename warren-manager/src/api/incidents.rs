@@ -18,7 +18,7 @@ pub(super) struct IncidentsApi(pub(super) Context);
 impl IncidentsApi {
     /// Returns those whose ids have a prefix. The figures of open ones are up to date.
     async fn find(&self, stack: &str, prefix: &str) -> Result<Vec<v1::Incident>, Status> {
-        let Context { store, history, .. } = &self.0;
+        let Context { store, problems, .. } = &self.0;
         let scope = Scope::new(stack, stack.is_empty())?;
         let state = store.read().await.map_err(super::status)?;
         let visible = Scope::visible();
@@ -26,7 +26,7 @@ impl IncidentsApi {
         let mut found = Vec::from_iter(records.filter_map(|incident| incidents::part_in(incident, &scope, &visible)));
         let now = store.now();
         for open in found.iter_mut().filter(|incident| incident.ended_at.is_none()) {
-            history.measure(open, &state, now, now);
+            problems.measure(open, &state, now, now);
         }
         Ok(found)
     }

@@ -101,7 +101,7 @@ impl Monitor {
 
     /// Writes what each list of causes changes about the incidents.
     async fn keep_incidents(&self) {
-        let ProblemSources { store, history, .. } = &self.sources;
+        let store = &self.sources.store;
         let mut lists = self.latest.subscribe();
         // With the term that it was made in.
         let mut current = None;
@@ -118,7 +118,7 @@ impl Monitor {
             let (_, planner) = current.get_or_insert_with(|| (term, IncidentPlanner::new(&state, now)));
             let new_id = || IncidentId::generate(&*self.collector.environment);
             let explanations = Arc::clone(&self.explanations.borrow());
-            let measure = |part: &mut v1::Incident, until| history.measure(part, &state, until, now);
+            let measure = |part: &mut v1::Incident, until| self.sources.measure(part, &state, until, now);
             let changes = planner.plan(&state, &explanations, &list.problems, now, new_id, measure);
             if !changes.is_empty()
                 && let Err(error) = store.transact_each(changes.into_iter().map(Change::Incident).collect()).await

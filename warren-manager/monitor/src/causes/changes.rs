@@ -52,9 +52,7 @@ impl RecentChanges<'_> {
                 let is_removal =
                     |event: &&Event| event.kind == "service.deleted" && event.stack == stack && event.name == own_name;
                 changes.extend(
-                    self.events(&period)
-                        .find(is_removal)
-                        .map(|event| made(event, &format!("{name} was removed"), None)),
+                    self.events(&period).find(is_removal).map(|event| made(event, &format!("{name} was removed"))),
                 );
             }
             changes.sort_by_key(|change| Reverse(time_of(change.at)));
@@ -73,7 +71,6 @@ impl RecentChanges<'_> {
 
     /// Returns the latest deployment, or other update of its spec.
     fn of_spec(&self, service: &Service, name: &str, period: &Prelude) -> Option<PrecedingChange> {
-        let qualified = service.qualified_name();
         let is_update = |event: &&Event| event.kind == "service.updated" && event.id == service.id.as_str();
         let update = self.events(period).find(is_update);
         let deployment =
@@ -97,7 +94,8 @@ impl RecentChanges<'_> {
                 };
                 // After a further revision, a rollback would return to this one.
                 let can_be_undone = deployment.restores.is_none() && deployment.to == service.generation;
-                return Some(made(started, &what, can_be_undone.then(|| format!("service rollback {qualified}"))));
+                let change = made(started, &what);
+                return Some(if can_be_undone { undone_by(change, service, None) } else { change });
             }
         }
 
@@ -105,9 +103,14 @@ impl RecentChanges<'_> {
         let scale = update.message.split(", ").find_map(|words| words.strip_prefix("replicas ")?.split_once(" -> "));
         Some(match scale {
             Some((old, new)) => {
-                made(update, &format!("{name} was scaled to {new}"), Some(format!("service scale {qualified} {old}")))
+                let change = made(update, &format!("{name} was scaled to {new}"));
+                match old.parse() {
+                    Ok(replicas) => undone_by(change, service, Some(replicas)),
+                    // It was a global service.
+                    Err(_) => change,
+                }
             }
-            None => made(update, &format!("{name} was changed ({})", update.message), None),
+            None => made(update, &format!("{name} was changed ({})", update.message)),
         })
     }
 
@@ -157,8 +160,8 @@ impl RecentChanges<'_> {
             if let Some(drain) =
                 drains.iter().find(|drain| drain.id == node.id.as_str() && node.availability == Availability::Drained)
             {
-                let undo = format!("node uncordon {hostname}");
-                return Some(of_node(made(drain, &format!("node {hostname} was drained"), Some(undo))));
+                let undo = format!("warren node uncordon {hostname}");
+                return Some(of_node(PrecedingChange { undo, ..made(drain, &format!("node {hostname} was drained")) }));
             }
             let lost_at = self.now.shifted(-(self.heartbeats.silence(&node.id).as_millis() as i64));
             (period.contains(&lost_at) && self.heartbeats.health(&node.id) == Health::Down)
@@ -196,13 +199,25 @@ fn happened(at: Timestamp, message: String) -> PrecedingChange {
     PrecedingChange { at: Some(at.to_proto()), message, ..Default::default() }
 }
 
-fn made(event: &Event, what: &str, undo: Option<String>) -> PrecedingChange {
+fn made(event: &Event, what: &str) -> PrecedingChange {
     let actor = &event.origin.actor.id;
-    let message = if actor.is_empty() { what.to_owned() } else { format!("{what} by {actor}") };
-    PrecedingChange {
-        undo: undo.map(|undo| format!("warren {undo}")).unwrap_or_default(),
-        ..happened(event.origin.at, message)
-    }
+    happened(event.origin.at, if actor.is_empty() { what.to_owned() } else { format!("{what} by {actor}") })
+}
+
+/// Says that a change of a service is undone by scaling it to some `replicas`, or else by a rollback.
+fn undone_by(change: PrecedingChange, service: &Service, replicas: Option<u32>) -> PrecedingChange {
+    let qualified = service.qualified_name();
+    let undo = match replicas {
+        Some(replicas) => format!("warren service scale {qualified} {replicas}"),
+        None => format!("warren service rollback {qualified}"),
+    };
+    let service_undo = v1::ServiceUndo {
+        stack: service.stack.to_proto(),
+        name: service.spec.name.clone(),
+        replicas,
+        revision: service.generation,
+    };
+    PrecedingChange { undo, service_undo: Some(service_undo), ..change }
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use warren_findings::cause;
-use warren_manager_state::{clock::Timestamp, time_of};
+use warren_findings::{cause, logs::are_alike};
+use warren_manager_state::{clock::Timestamp, stack_named, time_of};
 use warren_proto::v1;
 use warren_spec::Stack;
 
@@ -35,17 +35,33 @@ impl LogLines {
         for_each_cause(causes, |cause, own, witnesses| {
             let onset = time_of(cause.since);
             for witness in witnesses {
-                let (stack, name) = own.resolve(witness);
-                let read = self
-                    .0
-                    .iter()
-                    .find(|(log, _)| log.stack == stack && log.service == name && onsets_coincide(log.onset, onset));
-                let lines = read.into_iter().flat_map(|(_, lines)| lines);
+                let lines = self.of(own, witness, onset).iter();
                 cause
                     .log_lines
                     .extend(lines.map(|line| v1::FrequentLogLine { service: witness.clone(), ..line.clone() }));
             }
         });
+    }
+
+    /// Brings the counts of the lines that an incident quotes up to date. It keeps their texts, which say how it began.
+    pub fn count_in(&self, part: &mut v1::Incident) {
+        let own = stack_named(&part.stack);
+        let Some(cause) = &mut part.cause else { return };
+        for quoted in &mut cause.log_lines {
+            let lines = self.of(&own, &quoted.service, time_of(cause.since));
+            if let Some(latest) = lines.iter().find(|line| are_alike(&line.text, &quoted.text)) {
+                // A container that was replaced takes its lines with it.
+                quoted.count = quoted.count.max(latest.count);
+            }
+        }
+    }
+
+    /// Returns the lines of a service since an onset. Its name is relative to the stack `own`.
+    fn of(&self, own: &Stack, service: &str, onset: Timestamp) -> &[v1::FrequentLogLine] {
+        let (stack, name) = own.resolve(service);
+        let is_wanted =
+            |log: &WantedLog| log.stack == stack && log.service == name && onsets_coincide(log.onset, onset);
+        self.0.iter().find(|(log, _)| is_wanted(log)).map_or(&[], |(_, lines)| lines)
     }
 }
 

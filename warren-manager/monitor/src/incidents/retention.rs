@@ -71,7 +71,10 @@ pub(super) fn expired(state: &State, now: Timestamp) -> Option<IncidentId> {
 pub(super) fn for_record(mut cause: v1::RootCause) -> v1::RootCause {
     visit_all(&mut cause, &|cause| {
         cause.findings.clear();
-        cause.changes.iter_mut().for_each(|change| change.undo.clear());
+        for change in &mut cause.changes {
+            change.undo.clear();
+            change.service_undo = None;
+        }
         cause.log_lines.truncate(MAX_LOG_LINES);
         cause.others.iter_mut().for_each(|other| other.log_lines.clear());
     });
