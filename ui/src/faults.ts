@@ -20,3 +20,8 @@ export function worstFailing(faults: readonly (Fault | undefined)[]): Fault | un
   const failing = faults.filter((fault): fault is Fault => fault?.failedShare !== undefined);
   return failing.sort((a, b) => b.severity - a.severity || (b.failedShare ?? 0) - (a.failedShare ?? 0))[0];
 }
+
+/** Like "100 %", or "100 % rejected". */
+export function faultText({ failedShare = 0, isRejecting }: Fault): string {
+  return `${failedPercent(failedShare)}${isRejecting ? " rejected" : ""}`;
+}

@@ -1,4 +1,4 @@
-// Hooks that keep data current while the tab is visible. A hidden tab makes no calls.
+// Hooks that keep data current while the tab is visible. A hidden tab makes no calls, unless a query says so.
 
 import { Code, ConnectError, type CallOptions } from "@connectrpc/connect";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -41,18 +41,27 @@ function pause(ms: number, signal: AbortSignal, wake?: Store<number>): Promise<v
   });
 }
 
-/** Repeats `round` while the tab is visible, and starts over when `inputs` change. */
-function useLoop(round: ((signal: AbortSignal) => Promise<void>) | undefined, inputs: unknown[]): void {
-  const isVisible = useStore(visible);
+/** Repeats `round`, and starts over when `inputs` change. A hidden tab has no rounds, or waits `hiddenMs` before each. */
+function useLoop(
+  round: ((signal: AbortSignal) => Promise<void>) | undefined,
+  inputs: unknown[],
+  hiddenMs?: number,
+): void {
+  const delay = useStore(visible) ? 0 : hiddenMs;
   // Not `useEffect`, which would delay the first call until after the next paint.
   useLayoutEffect(() => {
-    if (!isVisible || round === undefined) return;
+    if (delay === undefined || round === undefined) return;
     const controller = new AbortController();
+    const { signal } = controller;
     void (async () => {
-      while (!controller.signal.aborted) await round(controller.signal);
+      for (;;) {
+        if (delay > 0) await pause(delay, signal);
+        if (signal.aborted) return;
+        await round(signal);
+      }
     })();
     return () => controller.abort();
-  }, [isVisible, ...inputs]);
+  }, [delay, ...inputs]);
 }
 
 /** Whether an error is about the way to the leader, and so says nothing about the object. */
@@ -69,11 +78,13 @@ export interface Query<T> {
 /**
  * Returns the latest answer to a call. It is repeated when the cluster's state changes or, for measurements, at the
  * interval `everyMs`. `call` must be the same function in each render. Without a request, nothing is called.
+ * Only with `hiddenEveryMs` does it go on in a hidden tab.
  */
 export function useQuery<Request, Response>(
   call: Call<Request, Response>,
   request: NoInfer<Request> | undefined,
   everyMs?: number,
+  hiddenEveryMs?: number,
 ): Query<Response> {
   const key = JSON.stringify([request], (_, value: unknown) => (typeof value === "bigint" ? String(value) : value));
   const [latest, setLatest] = useState<Query<Response> & { key?: string }>({});
@@ -94,7 +105,7 @@ export function useQuery<Request, Response>(
     if (everyMs === undefined && changes.value === known) await pause(MAX_AGE_MS, signal, changes);
   }
 
-  useLoop(request === undefined ? undefined : (signal) => round(request, signal), [call, key, everyMs]);
+  useLoop(request === undefined ? undefined : (signal) => round(request, signal), [call, key, everyMs], hiddenEveryMs);
   return latest.key === key ? latest : {};
 }
 

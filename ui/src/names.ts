@@ -15,6 +15,19 @@ export function qualified(stack: string, name: string): string {
   return stack === "" ? name : `${stack}/${name}`;
 }
 
+/** An object of a stack. The name of the default stack is empty. */
+export interface Place {
+  stack: string;
+  name: string;
+}
+
+/** Returns what a name like "db", "prod/db" or "default/db" means within the stack `own`. */
+export function resolve(own: string, reference: string): Place {
+  const slash = reference.indexOf("/");
+  const stack = slash > 0 ? reference.slice(0, slash) : own;
+  return { stack: stack === "default" ? "" : stack, name: slash > 0 ? reference.slice(slash + 1) : reference };
+}
+
 /** A node whose agent has never connected has only an id. */
 export function nodeName(node: Node): string {
   return node.description?.hostname || shortId(node.id);

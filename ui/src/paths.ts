@@ -13,6 +13,16 @@ export function servicePath(stack: string, name: string, tab?: string): string {
   return `${stackPath(stack)}/services/${encodeURIComponent(name)}${tab ? `/${tab}` : ""}`;
 }
 
+/** The seconds of a log that are shown before an onset, and after it. */
+const [BEFORE_ONSET, AFTER_ONSET] = [10, 20];
+
+/** The log of a service around a time, in seconds since the Unix epoch. */
+export function logPath(stack: string, name: string, onset?: number): string {
+  const log = servicePath(stack, name, "logs");
+  if (onset === undefined) return log;
+  return `${log}?since=${Math.floor(onset) - BEFORE_ONSET}&until=${Math.floor(onset) + AFTER_ONSET}`;
+}
+
 export function jobPath(stack: string, name: string): string {
   return `/jobs?job=${encodeURIComponent(`${stackName(stack)}/${name}`)}`;
 }

@@ -12,6 +12,7 @@ import { Notice, Status } from "./components/states";
 import { word } from "./format";
 import { Frame } from "./frame";
 import { isTransient, useQuery, useRevision } from "./live";
+import { ProblemsContext, useProblemsQuery } from "./problems";
 import { usePath } from "./router";
 import { route } from "./routes";
 import { signOut } from "./session";
@@ -20,6 +21,7 @@ export function Shell(): VNode {
   const path = usePath();
   const { data: cluster, error } = useRevision();
   const { data: caller } = useQuery(api.operators.getCaller, {});
+  const problems = useProblemsQuery();
   // The shell renders every second; the page need not.
   const content = useMemo(() => <Content path={path} />, [path]);
   const account = (
@@ -39,15 +41,17 @@ export function Shell(): VNode {
   );
   return (
     <CallerContext.Provider value={caller}>
-      <Frame account={account}>
-        {error && isTransient(error) && (
-          <Notice tone="warn">
-            This page may be out of date:{" "}
-            {error.cause instanceof TypeError ? "warren ui does not answer. Is it still running?" : error.rawMessage}
-          </Notice>
-        )}
-        {error && !isTransient(error) ? <Notice tone="bad">{error.rawMessage}</Notice> : content}
-      </Frame>
+      <ProblemsContext.Provider value={problems}>
+        <Frame account={account}>
+          {error && isTransient(error) && (
+            <Notice tone="warn">
+              This page may be out of date:{" "}
+              {error.cause instanceof TypeError ? "warren ui does not answer. Is it still running?" : error.rawMessage}
+            </Notice>
+          )}
+          {error && !isTransient(error) ? <Notice tone="bad">{error.rawMessage}</Notice> : content}
+        </Frame>
+      </ProblemsContext.Provider>
     </CallerContext.Provider>
   );
 }

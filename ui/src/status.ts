@@ -15,6 +15,8 @@ import { seconds, UNKNOWN, word } from "./format";
 export interface State {
   label: string;
   tone: Tone;
+  /** Whether an outage begins here. */
+  isCulprit?: boolean;
 }
 
 const WORST_FIRST: Tone[] = ["bad", "warn", "busy", "ok", "idle"];

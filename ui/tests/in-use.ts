@@ -73,7 +73,8 @@ scenario("a cluster in use", () => {
     await fitsPhone(page);
     await tabTo(page.locator('a.map-vertex[data-name="payments"]'));
     await page.keyboard.press("Enter");
-    await shows(card(page, "Findings"), "api.bank.example");
+    await shows(page.getByRole("heading", { level: 1 }), "payments");
+    await shows(main, "api.bank.example");
   });
 
   test("a phone shows the whole map", async () => {
@@ -132,7 +133,7 @@ scenario("a cluster in use", () => {
     await isAccessible(page);
     await fitsPhone(page);
     await visit(page, WEB);
-    await shows(card(page, "Findings"), "cache", "Ongoing incident");
+    await shows(page.locator(".outage"), "Culprit: cache", "Incident");
   });
 
   test("a service's tabs have timelines, differences, and the logs of all replicas", async () => {

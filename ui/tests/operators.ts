@@ -118,6 +118,7 @@ scenario("remote operators", () => {
     await visit(page, `${API}/revisions`);
     const latest = page.getByRole("button", { name: /^Roll back to revision/ }).first();
     await latest.click();
+    await page.getByRole("checkbox", { name: "Roll back anyway" }).check();
     await page.getByRole("dialog").getByRole("button", { name: "Roll back" }).click();
     await runsWith(PASSWORD);
   });
@@ -150,7 +151,8 @@ scenario("remote operators", () => {
     let sent = 0;
     page.on("request", (request) => {
       open.add(request);
-      sent++;
+      // A hidden tab asks for them once a minute, for its title.
+      if (!request.url().endsWith("/ListProblems")) sent++;
     });
     page.on("requestfinished", (request) => open.delete(request));
     page.on("requestfailed", (request) => open.delete(request));

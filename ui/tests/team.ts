@@ -84,6 +84,8 @@ scenario("a team", () => {
     await shows(card(deployer, "Container"), BUSYBOX, "sh -c 'trap exit TERM;");
     await shows(card(deployer, "Network"), "8080/tcp");
     await counts(card(deployer, "Network").locator('a[href="https://shop.example.com/"]'), 1);
+    assert.doesNotMatch(await deployer.content(), /horse/);
+    await button(main(deployer), "Show PASSWORD").click();
     await shows(card(deployer, "Environment"), "PASSWORD second-horse");
     await shows(card(deployer, "Mounts"), "/data volume data");
     await shows(card(deployer, "Secrets"), "key /run/secrets/key");
@@ -143,6 +145,9 @@ scenario("a team", () => {
   test("the deployer reads the stack's history, and rolls back after seeing the plan", async () => {
     await visit(deployer, HISTORY);
     const latest = deployer.locator(".revisions > li").first();
+    await shows(latest, "PASSWORD");
+    assert.doesNotMatch(await deployer.content(), /horse/);
+    await latest.getByRole("button", { name: /^Show .*PASSWORD/ }).click();
     await shows(latest, "Revision 2 apply", "service extra created", /service db updated.*first-horse.*second-horse/);
 
     const dialog = await open(deployer, "Roll back to revision 2");
@@ -156,6 +161,10 @@ scenario("a team", () => {
     await answer(dialog, "Roll back");
     await shows(latest, /rollback to 1 .*by dana/, "service extra removed");
     assert.match(await warren("service inspect db --stack team --format json"), /first-horse/);
+
+    await open(deployer, "Roll back to revision 2");
+    await shows(dialog, "Revision 2 was rolled back", "Roll back anyway");
+    await answer(dialog, "Cancel");
   });
 
   test("only the admin drains a node, after a warning about its volume, and activates it", async () => {
@@ -167,6 +176,8 @@ scenario("a team", () => {
     await visit(admin, NODE);
     const dialog = await open(admin, "Drain");
     await shows(dialog, "stops team/db-1, which cannot move: its volume data is on this node");
+    await counts(button(dialog, "Drain"), 0);
+    await dialog.getByRole("checkbox", { name: "Drain anyway" }).check();
     await answer(dialog, "Drain");
     await eventually(async () => assert.deepEqual(await running("team", "db"), []));
     await shows(main(admin), "ready, drained");

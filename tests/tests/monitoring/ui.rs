@@ -32,6 +32,11 @@ fn a_sleeping_service_and_its_changes_are_shown() {
 }
 
 #[test]
+fn each_screen_shows_an_outage_and_two_clicks_undo_it() {
+    check(1, "outage.ts");
+}
+
+#[test]
 fn pages_work_with_a_thousand_services() {
     check(1, "thousand.ts");
 }

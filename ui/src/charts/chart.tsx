@@ -1,7 +1,7 @@
 // What time charts and heatmaps share: the card, the gaps, and a cursor that moves in all charts of a page at once.
 
-import type { ComponentChildren, VNode } from "preact";
-import { useEffect, useId } from "preact/hooks";
+import { createContext, type ComponentChildren, type VNode } from "preact";
+import { useContext, useEffect, useId } from "preact/hooks";
 
 import { Store, useStore } from "../store";
 import "./chart.css";
@@ -11,6 +11,13 @@ import { clock, contains, marksIn, middle, type Mark, type Span, type Timeline }
 
 /** The time that the user points at. */
 const cursor = new Store<number | undefined>(undefined);
+
+/** The marks that all charts within it draw. */
+export const MarksContext = createContext<readonly Mark[]>([]);
+
+export function markClass({ isIncident }: Mark): string {
+  return isIncident ? "chart-mark chart-incident" : "chart-mark";
+}
 
 export interface Reading {
   label: string;
@@ -32,7 +39,6 @@ export interface ChartContent {
 
 export interface PanelProps {
   history: HistoryQuery;
-  marks?: Mark[];
 }
 
 export interface ChartProps extends PanelProps {
@@ -46,7 +52,6 @@ export interface ChartProps extends PanelProps {
 
 export function Chart({
   history,
-  marks,
   title,
   hint,
   empty,
@@ -61,7 +66,7 @@ export function Chart({
         {content?.legend}
       </figcaption>
       {content ? (
-        <Body title={title} marks={marks} {...content} />
+        <Body title={title} {...content} />
       ) : (
         <div class="empty small">
           {history.data ? empty : history.error && "Not available"}
@@ -72,10 +77,11 @@ export function Chart({
   );
 }
 
-type BodyProps = ChartContent & Pick<ChartProps, "title" | "marks">;
+type BodyProps = ChartContent & Pick<ChartProps, "title">;
 
-function Body({ title, marks, timeline, drawing, columns, read, description }: BodyProps): VNode {
+function Body({ title, timeline, drawing, columns, read, description }: BodyProps): VNode {
   const id = useId();
+  const marks = useContext(MarksContext);
   const time = useStore(cursor);
   const release = () => cursor.set(undefined);
   // An element that is removed gets no event for the pointer or the focus that it loses.
@@ -151,8 +157,13 @@ function Body({ title, marks, timeline, drawing, columns, read, description }: B
           {timeline.gaps.map((span) => (
             <div key={span.sentence} class="chart-hatch" style={place(span)} title={span.sentence} />
           ))}
-          {marksIn(timeline, marks).map(({ time, text }) => (
-            <div key={text} class="chart-mark" style={{ left: place({ from: time, to: time }).left }} title={text} />
+          {marksIn(timeline, marks).map((mark) => (
+            <div
+              key={mark.text}
+              class={markClass(mark)}
+              style={{ left: place({ from: mark.time, to: mark.time }).left }}
+              title={mark.text}
+            />
           ))}
           {column && (
             <div class="chart-cursor" style={place(column)}>

@@ -4,11 +4,11 @@ import type { ComponentChildren, VNode } from "preact";
 
 import { Notice } from "../components/states";
 import { bytes, count, duration, percent, rate } from "../format";
-import type { PanelProps } from "./chart";
+import { markClass, MarksContext, type PanelProps } from "./chart";
 import { Heatmap } from "./heatmap";
 import { peak, shares, whereKnown } from "./series";
 import { TimeChart } from "./time-chart";
-import { marksIn, timelineOf } from "./timeline";
+import { marksIn, timelineOf, type Mark } from "./timeline";
 
 const MAX_GAPS = 3;
 const MAX_MARKS = 3;
@@ -19,13 +19,19 @@ const NO_REQUESTS = {
 const NO_CONTAINERS = { empty: "Nothing was measured in this window", command: "warren apply -f FILE" };
 
 /** Arranges charts, and explains once what is missing from them and what is marked. */
-export function Charts({ history, marks, children }: PanelProps & { children: ComponentChildren }): VNode {
+export function Charts({
+  history,
+  marks = [],
+  children,
+}: PanelProps & { marks?: Mark[]; children: ComponentChildren }): VNode {
   const gaps = history.data ? timelineOf(history.data).gaps : [];
   const marked = history.data ? marksIn(timelineOf(history.data), marks) : [];
   return (
     <div class="charts">
       {history.error && !history.data && <Notice tone="warn">{history.error.rawMessage}</Notice>}
-      <div class="charts-grid">{children}</div>
+      <div class="charts-grid">
+        <MarksContext.Provider value={marks}>{children}</MarksContext.Provider>
+      </div>
       {gaps.length > 0 && (
         <p class="chart-gap muted small">
           <span class="chart-hatch" />
@@ -36,21 +42,20 @@ export function Charts({ history, marks, children }: PanelProps & { children: Co
           {gaps.length > MAX_GAPS && ` And ${count(gaps.length - MAX_GAPS, "later gap")}.`}
         </p>
       )}
-      {marked.slice(-MAX_MARKS).map(({ text }) => (
-        <p key={text} class="chart-gap muted small">
-          <span class="chart-mark" />
-          {text}
+      {marked.slice(-MAX_MARKS).map((mark) => (
+        <p key={mark.text} class="chart-gap muted small">
+          <span class={markClass(mark)} />
+          {mark.text}
         </p>
       ))}
     </div>
   );
 }
 
-export function CpuPanel({ history, marks }: PanelProps): VNode {
+export function CpuPanel({ history }: PanelProps): VNode {
   return (
     <TimeChart
       history={history}
-      marks={marks}
       title="CPU"
       lines={({ cpuCores }) => [{ label: "of a core", color: "--series-1", values: cpuCores }]}
       format={percent}
@@ -74,11 +79,10 @@ export function MemoryPanel({ history }: PanelProps): VNode {
   );
 }
 
-export function RequestsPanel({ history, marks, hint = "through the ingress" }: PanelProps & { hint?: string }): VNode {
+export function RequestsPanel({ history, hint = "through the ingress" }: PanelProps & { hint?: string }): VNode {
   return (
     <TimeChart
       history={history}
-      marks={marks}
       title="Requests"
       hint={hint}
       lines={({ requestRate, requestFailureRate }) =>
@@ -99,7 +103,7 @@ export function ErrorsPanel({ history }: PanelProps): VNode {
     <TimeChart
       history={history}
       title="Errors"
-      hint="share that failed"
+      hint="share that failed, without rejections like 404"
       lines={(data) => [
         { label: "requests", color: "--bad", values: shares(data.requestFailureRate, data.requestRate) },
         {

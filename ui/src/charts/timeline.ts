@@ -18,6 +18,8 @@ export interface Gap extends Span {
 export interface Mark {
   time: number;
   text: string;
+  /** Such a mark is solid and red; others are dashed. */
+  isIncident?: boolean;
 }
 
 export interface Timeline extends Span {

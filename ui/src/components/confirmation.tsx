@@ -30,11 +30,13 @@ interface ConfirmationProps extends DialogHandlers {
   isReady?: boolean;
   /** What has changed so that the action no longer means the same, like "deployment". */
   outdated?: string;
+  /** The harm that the action is likely to do. The user must accept it before the action can be confirmed. */
+  caution?: string;
   children: ComponentChildren;
 }
 
 export function Confirmation(props: ConfirmationProps): VNode {
-  const { verb, subject, perform, input, isReady = true, outdated, onClose, onWarnings, children } = props;
+  const { verb, subject, perform, input, isReady = true, outdated, caution, onClose, onWarnings, children } = props;
   const id = useId();
   const dialog = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => dialog.current?.showModal(), []);
@@ -43,7 +45,8 @@ export function Confirmation(props: ConfirmationProps): VNode {
   const requestId = useMemo(() => crypto.randomUUID(), [input, refusals]);
   const [isBusy, setBusy] = useState(false);
   const [failure, setFailure] = useState<string>();
-  const isBlocked = isBusy || !isReady || outdated !== undefined;
+  const [accepted, setAccepted] = useState<string>();
+  const isBlocked = isBusy || !isReady || outdated !== undefined || (caution !== undefined && caution !== accepted);
 
   async function submit(event: Event) {
     event.preventDefault();
@@ -75,6 +78,19 @@ export function Confirmation(props: ConfirmationProps): VNode {
           {verb} {subject}
         </h2>
         {children}
+        {caution !== undefined && (
+          <Notice tone="warn">
+            {caution}
+            <label class="confirmation-accept">
+              <input
+                type="checkbox"
+                checked={caution === accepted}
+                onChange={({ currentTarget }) => setAccepted(currentTarget.checked ? caution : undefined)}
+              />
+              {verb} anyway
+            </label>
+          </Notice>
+        )}
         {failure !== undefined && <Notice tone="bad">{failure}</Notice>}
         {outdated && !isBusy && (
           <Notice tone="warn">The {outdated} has changed since this dialog opened. Cancel to review it.</Notice>

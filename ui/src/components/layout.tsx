@@ -1,7 +1,9 @@
 // The parts of which pages are made.
 
 import type { ComponentChildren, VNode } from "preact";
-import { useEffect, useId } from "preact/hooks";
+import { useId, useLayoutEffect } from "preact/hooks";
+
+import { useOutages } from "../problems";
 
 interface Link {
   title: string;
@@ -19,9 +21,11 @@ interface PageProps {
 }
 
 export function Page({ title, trail, summary, actions, children }: PageProps): VNode {
-  useEffect(() => {
-    document.title = `${title} · Warren`;
-  }, [title]);
+  const { summary: outage } = useOutages();
+  // Not `useEffect`, which waits for a paint that a hidden tab does not get.
+  useLayoutEffect(() => {
+    document.title = `${outage && `⚠ ${outage} · `}${title} · Warren`;
+  }, [title, outage]);
   return (
     <>
       <div class="page-head">

@@ -5,6 +5,7 @@ import type { ComponentChildren, VNode } from "preact";
 
 import type { Actor } from "#proto/event";
 import type { FieldChange } from "#proto/stack";
+import { Concealed } from "./concealed";
 import { Ago } from "./time";
 import "./revisions.css";
 
@@ -67,13 +68,20 @@ export function Changes({ changes }: { changes: FieldChange[] }): VNode {
 function Change({ change: { field, displayName, before, after, confidential } }: { change: FieldChange }): VNode {
   // The API has this mode as an empty message.
   const shown = (value: string) => (field === "spec.global" ? "global" : value || '""');
+  const name = (displayName || field).replace(/^spec\./, "");
+  const values = (
+    <>
+      {before !== undefined && <del class="bad">− {shown(before)}</del>}
+      {after !== undefined && <ins class="ok">+ {shown(after)}</ins>}
+    </>
+  );
+  const isVariable = field.startsWith("spec.container.env[") && !confidential;
   return (
     <div>
-      <dt>{(displayName || field).replace(/^spec\./, "")}</dt>
+      <dt>{name}</dt>
       <dd>
         {confidential && <span class="muted">changed (values hidden)</span>}
-        {before !== undefined && <del class="bad">− {shown(before)}</del>}
-        {after !== undefined && <ins class="ok">+ {shown(after)}</ins>}
+        {isVariable ? <Concealed name={name}>{values}</Concealed> : values}
       </dd>
     </div>
   );

@@ -12,6 +12,8 @@ import { arrange, ARROW, linkKey, NARROW, WIDE, type Size } from "./layout";
 /** Below this width in pixels, traffic flows downwards. */
 const MIN_WIDE = 640;
 const MARGIN = 16;
+/** The width in pixels of the edges that lead to a culprit. No traffic makes an edge that wide. */
+const PATH_WIDTH = 5;
 /** A map that must shrink more than this to fit can be enlarged, and then scrolls. */
 const LEGIBLE_SCALE = 0.75;
 
@@ -19,10 +21,10 @@ const sized = ({ width, height }: Size, scale = 1) => ({ width: `${width * scale
 const placed = ({ x, y }: Point) => ({ left: `${x}px`, top: `${y}px` });
 
 export function VertexBox({ vertex, size = WIDE.vertex }: { vertex: Vertex; size?: Size }): VNode {
-  const { name, detail, href, tone, replicas, findings } = vertex;
+  const { name, detail, href, tone, replicas, findings, isCulprit } = vertex;
   return (
     <a
-      class={`map-vertex ${tone ?? "map-peer"}`}
+      class={`map-vertex ${tone ?? "map-peer"} ${isCulprit ? "map-culprit" : ""}`}
       style={sized(size)}
       href={href}
       data-name={name}
@@ -38,7 +40,8 @@ export function VertexBox({ vertex, size = WIDE.vertex }: { vertex: Vertex; size
       ) : (
         <span class="truncate">{detail}</span>
       )}
-      {findings.length > 0 && (
+      {isCulprit && <span class="badge">culprit</span>}
+      {!isCulprit && findings.length > 0 && (
         <span class="badge warn">
           {findings.length} <span class="minor">{findings.length === 1 ? "finding" : "findings"}</span>
         </span>
@@ -107,13 +110,13 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
                 <path d={`M-1,-4.5 L${ARROW - 1},0 L-1,4.5 Z`} />
               </marker>
             ))}
-            {routed.map(({ key, path, look, faded, figures }) => (
+            {routed.map(({ key, path, look, faded, figures, leadsToCulprit }) => (
               <path
                 key={key}
                 class={`map-line ${look}`}
                 d={path}
                 opacity={faded ? 0.25 : 1}
-                stroke-width={Math.min(1.4 + 0.8 * Math.log10(1 + figures.rate), 4)}
+                stroke-width={leadsToCulprit ? PATH_WIDTH : Math.min(1.4 + 0.8 * Math.log10(1 + figures.rate), 3)}
                 marker-end={`url(#map-arrow-${look})`}
               />
             ))}
@@ -134,7 +137,7 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
               </div>
             );
           })}
-          {routed.map(({ key, label, look, source, target, figures }) => (
+          {routed.map(({ key, label, look, source, target, figures, leadsToCulprit }) => (
             <div
               key={key}
               class={`map-edge ${look}`}
@@ -143,7 +146,7 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
               data-to={target.name}
               title={`${source.name} → ${target.name}`}
             >
-              <span class="visually-hidden">{`${source.name} to ${target.name}: `}</span>
+              <span class="visually-hidden">{`${source.name} to ${target.name}${leadsToCulprit ? ", towards the culprit" : ""}: `}</span>
               {traffic(figures).join(shape.vertical ? "\n" : " · ")}
               <strong>{currentFault(figures)}</strong>
             </div>

@@ -7,6 +7,7 @@ import { Severity, type FaultSchema } from "#proto/fault";
 import { ServiceFindingsSchema } from "#proto/findings";
 import { GetServiceMapResponseSchema, MapEdgeSchema, MapVertexKind } from "#proto/history";
 import { ServiceSchema } from "#proto/service";
+import { Outages } from "../outages";
 import { capped, currentFault, ends, failures, graphOf, LIMITS, traffic, withRequests } from "./graph";
 
 /** 1,000 services, the first 900 in a chain. Connects of s800 fail; s700 and s990 have a finding. */
@@ -22,7 +23,7 @@ function drawn(rateOf: (index: number) => number) {
   const status = { desired: 1, running: 1, ready: 1, updated: 1 };
   const services = names.map((name) => create(ServiceSchema, { spec: { name }, status }));
   const findings = ["s700", "s990"].map((name) => create(ServiceFindingsSchema, { name, findings: [{}] }));
-  return capped(graphOf(map, { services, findings, jobs: [] }));
+  return capped(graphOf(map, { services, findings, jobs: [], outages: new Outages() }));
 }
 
 test("of 1,000 services the worst are drawn, whatever the rates", () => {
@@ -58,7 +59,7 @@ test("an edge's tone and label come from its fault, whatever has failed in the w
       vertices: [{ id: "web" }, { id: "db" }],
       edges: [{ from: "web", to: "db", rate: 2, failureShare: 0.27, failures: { refused: 9n }, fault }],
     });
-    const { edges } = graphOf(map, { services: [], findings: [], jobs: [] });
+    const { edges } = graphOf(map, { services: [], findings: [], jobs: [], outages: new Outages() });
     return edges.flatMap(({ tone, figures }) => [tone, currentFault(figures)]);
   };
   assert.deepEqual(shown(), ["ok", ""]);

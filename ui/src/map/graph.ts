@@ -15,8 +15,9 @@ import type { Service } from "#proto/service";
 import type { Tone } from "../components/states";
 import { failedPercent } from "../faults";
 import { bytes, duration, percent, rate } from "../format";
+import { resolve, type Place } from "../names";
+import type { Outages } from "../outages";
 import { servicePath } from "../paths";
-import { serviceState } from "../status";
 
 /** More cannot be read, and the time for the layout grows faster than the map. */
 export const LIMITS = { vertices: 24, edges: 40, unconnected: 16 };
@@ -35,6 +36,7 @@ export interface Vertex {
   /** Only the stack's own services have these two. */
   tone?: Tone;
   replicas?: string;
+  isCulprit: boolean;
   /** The messages of its ongoing findings. */
   findings: string[];
 }
@@ -43,6 +45,7 @@ export interface Edge {
   source: Vertex;
   target: Vertex;
   tone: Tone;
+  leadsToCulprit: boolean;
   figures: MapEdge;
 }
 
@@ -57,19 +60,27 @@ export interface Members {
   services: readonly Service[];
   findings: readonly ServiceFindings[];
   jobs: readonly string[];
+  outages: Outages;
 }
 
-function describer(members: Members): (vertex: MapVertex) => Vertex {
+/** A host outside the cluster counts as a peer within the stack `own`, as in a cause. */
+function placeOf({ kind, stack, name }: MapVertex, own: string): Place {
+  return resolve(kind === MapVertexKind.FOREIGN_SERVICE ? stack : own, name);
+}
+
+function describer(members: Members, own: string): (vertex: MapVertex) => Vertex {
   const services = new Map(members.services.map((service) => [service.spec?.name, service]));
   const findings = new Map(members.findings.map((service) => [service.name, service.findings]));
-  return ({ id, kind, name, stack }) => {
-    const plain = (detail: string, href?: string) => ({ id, name, detail, href, findings: [] });
+  return (vertex) => {
+    const { id, kind, name, stack } = vertex;
+    const isCulprit = kind !== MapVertexKind.INGRESS && members.outages.isCulprit(placeOf(vertex, own));
+    const plain = (detail: string, href?: string) => ({ id, name, detail, href, isCulprit, findings: [] });
     if (kind === MapVertexKind.INGRESS) return plain("HTTP requests", "/ingresses");
     if (kind === MapVertexKind.FOREIGN_SERVICE) return plain(`in stack ${stack}`, servicePath(stack, name));
     if (kind !== MapVertexKind.SERVICE) return plain(SPECIAL_PEERS.get(name) ?? "outside the cluster");
     const service = services.get(name);
     if (service === undefined) return members.jobs.includes(name) ? plain("job", "/jobs") : plain("service");
-    const { label, tone } = serviceState(service);
+    const { label, tone } = members.outages.stateOfService(service);
     return {
       ...plain(label, servicePath(stack, name)),
       replicas: service.status && `${service.status.ready}/${service.status.desired}`,
@@ -94,6 +105,7 @@ function severity({ tone = "idle", findings }: Vertex): number {
 function worstFirst(a: Edge, b: Edge): number {
   const by = (rank: (edge: Edge) => number) => rank(b) - rank(a);
   return (
+    by(({ leadsToCulprit }) => Number(leadsToCulprit)) ||
     by(({ tone }) => SEVERITY[tone]) ||
     by(({ source, target }) => Math.max(severity(source), severity(target))) ||
     by(({ figures }) => Number(!figures.idle)) ||
@@ -116,11 +128,16 @@ export function withRequests(edge: MapEdge): MapEdge {
   };
 }
 
-export function graphOf(map: GetServiceMapResponse, members: Members): ServiceGraph {
-  const vertices = new Map(map.vertices.map(describer(members)).map((vertex) => [vertex.id, vertex]));
+export function graphOf(map: GetServiceMapResponse, members: Members, stack = ""): ServiceGraph {
+  const vertices = new Map(map.vertices.map(describer(members, stack)).map((vertex) => [vertex.id, vertex]));
+  const places = new Map(map.vertices.map((vertex) => [vertex.id, placeOf(vertex, stack)]));
   const edges = map.edges.map(withRequests).flatMap((figures): Edge[] => {
     const [source, target] = [vertices.get(figures.from), vertices.get(figures.to)];
-    return source && target ? [{ source, target, figures, tone: toneOf(figures) }] : [];
+    const [client, server] = [places.get(figures.from), places.get(figures.to)];
+    if (!source || !target || !client || !server) return [];
+    const leadsToCulprit = members.outages.leadsToCulprit(client, server);
+    const tone = toneOf(figures);
+    return [{ source, target, figures, leadsToCulprit, tone: leadsToCulprit && tone !== "bad" ? "warn" : tone }];
   });
   const connected = ends(edges);
   const unconnected = [...vertices.values()].filter((vertex) => vertex.tone && !connected.has(vertex));

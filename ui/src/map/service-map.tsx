@@ -33,7 +33,7 @@ export function ServiceMap({ stack, members }: { stack: string; members: Members
       actions={<Picker choice={VIEWS} />}
       flush
     >
-      <Loaded query={map}>{(data) => <View graph={graphOf(data, members)} />}</Loaded>
+      <Loaded query={map}>{(data) => <View graph={graphOf(data, members, stack)} />}</Loaded>
     </Card>
   );
 }

@@ -4,10 +4,11 @@ import { Code } from "@connectrpc/connect";
 import type { VNode } from "preact";
 import { useMemo } from "preact/hooks";
 
+import type { PrecedingChange } from "#proto/findings";
 import type { Incident } from "#proto/incident";
 import { api } from "../api";
 import { Charts, LatencyPanel, RequestsPanel } from "../charts/panels";
-import { Cause } from "../components/cause";
+import { Cause, CauseDetails } from "../components/cause";
 import { Card, Facts, Page } from "../components/layout";
 import { Empty, Loaded, Status } from "../components/states";
 import { Table, type Column } from "../components/table";
@@ -15,10 +16,13 @@ import { Ago } from "../components/time";
 import { count, duration, seconds, UNKNOWN } from "../format";
 import { useQuery } from "../live";
 import { qualified, shortId } from "../names";
-import { incidentPath, servicePath } from "../paths";
+import { incidentPath, servicePath, stackName } from "../paths";
+import { useOutages } from "../problems";
 import { useParameter } from "../router";
 import { historyOf } from "./incidents/history";
 import { figureColumn, idOf, POLL_MS } from "./lists";
+import { useMarks } from "./marks";
+import { Undo } from "./outage/undo";
 
 const UNSUPPORTED = <Empty title="This cluster does not record incidents">Upgrade its managers.</Empty>;
 
@@ -77,7 +81,7 @@ export function IncidentPage({ id }: { id: string }): VNode {
   const incident = query.data?.incident;
   return (
     <Page
-      title={shortId(id)}
+      title={incident?.cause?.message ?? shortId(id)}
       trail={[{ title: "Incidents", href: "/incidents" }]}
       summary={incident && serviceLinks(incident)}
     >
@@ -94,7 +98,14 @@ function whyMissing(code?: Code): VNode | undefined {
 }
 
 function Details({ incident }: { incident: Incident }): VNode {
-  const { services, startedAt, endedAt, failedRequests, cause, earlierCauses, chart } = incident;
+  const { id, stack, services, startedAt, endedAt, failedRequests, cause, earlierCauses, chart } = incident;
+  // The record does not say how to undo a change, because the next change would make that wrong.
+  const outage = useOutages().all.find((ongoing) => ongoing.incident === id);
+  const undoOf = ({ message }: PrecedingChange) => {
+    const change = outage?.cause.changes.find((current) => current.message === message);
+    return change && <Undo change={change} />;
+  };
+  const marks = useMarks(stackName(stack));
   const history = useMemo(() => ({ data: historyOf(chart) }), [chart]);
   return (
     <>
@@ -104,22 +115,28 @@ function Details({ incident }: { incident: Incident }): VNode {
           ["Started", <Ago at={startedAt} />],
           ["Duration", lasted(incident)],
           ["Failed requests", count(failedRequests)],
+          ["ID", <small>{shortId(id)}</small>],
         ]}
       />
       {cause && (
         <Card title="Cause">
-          <Cause cause={cause} isOver={endedAt !== undefined} />
+          <div class="cause">
+            <CauseDetails cause={cause} stack={stack} undoOf={undoOf} />
+          </div>
+          {cause.others.map((other, i) => (
+            <Cause key={i} cause={other} stack={stack} isOver={endedAt !== undefined} />
+          ))}
         </Card>
       )}
       {earlierCauses.length > 0 && (
         <Card title="Earlier causes" hint="oldest first">
           {earlierCauses.map((earlier, i) => (
-            <Cause key={i} cause={earlier} isOver />
+            <Cause key={i} cause={earlier} stack={stack} isOver />
           ))}
         </Card>
       )}
       {history.data && (
-        <Charts history={history}>
+        <Charts history={history} marks={marks}>
           <RequestsPanel history={history} hint={`to ${services[0] ?? UNKNOWN}`} />
           <LatencyPanel history={history} />
         </Charts>

@@ -22,8 +22,12 @@ export function idOf({ id }: { id: string }): string {
   return id;
 }
 
-export function StateLabel({ label, tone }: State): VNode {
-  return <Status tone={tone}>{label}</Status>;
+export function StateLabel({ label, tone, isCulprit }: State): VNode {
+  return (
+    <>
+      <Status tone={tone}>{label}</Status> {isCulprit && <span class={`badge ${tone}`}>culprit</span>}
+    </>
+  );
 }
 
 interface FilteredProps<T> {

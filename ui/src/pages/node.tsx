@@ -22,7 +22,8 @@ import { bytes, duration, percent, UNKNOWN } from "../format";
 import { useQuery, useStream } from "../live";
 import { containerName, nodeName, shortId } from "../names";
 import { stackName } from "../paths";
-import { conditionState, containerMessage, containerState, nodeState } from "../status";
+import { useOutages } from "../problems";
+import { conditionState, containerMessage, nodeState } from "../status";
 import {
   ALL_STACKS,
   figureColumn,
@@ -165,10 +166,12 @@ function NodeContainers({ id, usage }: { id: string; usage: Map<string, Usage> }
   const { data, error } = useQuery(list.containers, { node: id, ...ALL_STACKS });
   const jobs = useQuery(list.jobs, ALL_STACKS);
   const filter = useFilter("Filter containers");
+  const outages = useOutages();
+  const stateOf = (it: Container) => outages.stateOfContainer(it);
   const columns: Column<Container>[] = [
     nameColumn<Container>(containerName, (it) => workloadPath(jobs.data, it.stack, it.serviceName, "containers")),
     STACK_COLUMN,
-    stateColumn(containerState, (it) => [containerMessage(it)]),
+    stateColumn(stateOf, (it) => [containerMessage(it)]),
     figureColumn("CPU", (it) => usage.get(it.id)?.cpuCores, percent),
     figureColumn("Memory", (it) => usage.get(it.id)?.memoryBytes, bytes),
     figureColumn("Start time", (it) => Number(it.status?.kernel?.startNanos ?? 0) / 1e9 || undefined, duration),
@@ -179,7 +182,7 @@ function NodeContainers({ id, usage }: { id: string; usage: Map<string, Usage> }
       <Filtered
         query={{ data: data && withoutReplaced(data), error }}
         filter={filter}
-        texts={(it) => [containerName(it), stackName(it.stack), containerState(it).label]}
+        texts={(it) => [containerName(it), stackName(it.stack), stateOf(it).label]}
         empty={<Empty title="No containers" command="warren compose up" />}
       >
         {(rows) => <Table label="Containers" columns={columns} rows={rows} rowKey={idOf} />}

@@ -10,10 +10,14 @@ import { Charts, CpuPanel, MemoryPanel, RequestsPanel } from "../charts/panels";
 import { WindowPicker } from "../charts/window";
 import { Facts, Page } from "../components/layout";
 import { Empty, Loaded } from "../components/states";
+import { faultText, severityTone } from "../faults";
 import { bytes, count, percent, rate, UNKNOWN } from "../format";
 import { useQuery } from "../live";
+import { nameOf } from "../names";
+import { useOutages } from "../problems";
 import { lacksReplicas } from "../status";
 import { ALL_STACKS, POLL_MS } from "./lists";
+import { useMarks } from "./marks";
 import { Attention } from "./overview/attention";
 import { NodeCards } from "./overview/node-cards";
 import { sum, totalUsage, type Usage } from "./usage";
@@ -58,16 +62,23 @@ function tally<T>(items: T[] | undefined, part: (item: T) => number | undefined,
 }
 
 function KeyFigures({ nodes, services, usage }: { nodes?: Node[]; services?: Service[]; usage: Usage }): VNode {
+  const outages = useOutages();
+  const isWell = (it: Service) => !lacksReplicas(it) && outages.touching(it.stack, nameOf(it)).length === 0;
   const wanted = ({ status }: Service) => status && status.desired - status.completed;
   return (
     <Facts
       large
       facts={[
         ["Nodes ready", tally(nodes, (it) => Number(it.status === NodeStatus.READY))],
-        ["Services ready", tally(services, (it) => Number(!lacksReplicas(it)))],
+        ["Services working", tally(services, (it) => Number(isWell(it)))],
         ["Replicas ready", tally(services, (it) => it.status?.ready, wanted)],
         ["Requests", rate(usage.requestRate)],
-        ["Errors in 1 min", percent(usage.requestFailureShare)],
+        usage.fault
+          ? [
+              "Errors now, at worst",
+              <span class={`toned ${severityTone(usage.fault.severity)}`}>{faultText(usage.fault)}</span>,
+            ]
+          : ["Errors in 1 min", percent(usage.requestFailureShare)],
         [
           "CPU of containers",
           usage.cpuCores === undefined ? UNKNOWN : [percent(usage.cpuCores), <small> of a core</small>],
@@ -80,6 +91,7 @@ function KeyFigures({ nodes, services, usage }: { nodes?: Node[]; services?: Ser
 
 function ClusterCharts(): VNode {
   const history = useHistory({});
+  const marks = useMarks();
   return (
     <>
       <div class="row">
@@ -88,7 +100,7 @@ function ClusterCharts(): VNode {
           <WindowPicker />
         </div>
       </div>
-      <Charts history={history}>
+      <Charts history={history} marks={marks}>
         <RequestsPanel history={history} />
         <CpuPanel history={history} />
         <MemoryPanel history={history} />

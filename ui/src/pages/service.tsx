@@ -9,11 +9,14 @@ import { api } from "../api";
 import { useMayDeploy } from "../caller";
 import { Page, Tabs } from "../components/layout";
 import { useProposal } from "../components/proposal";
-import { Empty, Loaded, Notice, Status } from "../components/states";
+import { Empty, Loaded, Notice } from "../components/states";
 import { count } from "../format";
 import { useQuery } from "../live";
 import { servicePath, stackPath } from "../paths";
-import { deploymentState, serviceState } from "../status";
+import { useOutages } from "../problems";
+import { deploymentState } from "../status";
+import { StateLabel } from "./lists";
+import { OutageCards } from "./outage/cards";
 import type { Action, Propose } from "./service/actions";
 import { ServiceConfirmation } from "./service/confirmation";
 import { ContainersTab } from "./service/containers";
@@ -22,7 +25,7 @@ import { Diagnosis } from "./service/diagnosis";
 import { LogView } from "./service/logs";
 import { RevisionsTab } from "./service/revisions";
 import { SettingsTab } from "./service/settings";
-import { AutoscaledSignals, Signals } from "./service/signals";
+import { Signals } from "./service/signals";
 
 const TABS = { "": "Overview", settings: "Settings", containers: "Containers", logs: "Logs", revisions: "Revisions" };
 
@@ -82,7 +85,7 @@ function Existing({ service, stack, name, tab = "" }: Address & { service: Servi
 }
 
 function Summary({ service }: { service: Service }): VNode {
-  const { tone, label } = serviceState(service);
+  const state = useOutages().stateOfService(service);
   const { ready = 0, desired = 0, completed = 0, unknown = 0 } = service.status ?? {};
   const { image, imageDigest } = service.spec?.container ?? {};
   return (
@@ -91,7 +94,7 @@ function Summary({ service }: { service: Service }): VNode {
         <a href="/jobs">Job</a>
       ) : (
         <>
-          <Status tone={tone}>{label}</Status>
+          <StateLabel {...state} />
           <span>
             {count(ready)} of {count(desired)} ready
             {completed > 0 && `, ${count(completed)} completed`}
@@ -109,7 +112,8 @@ function Summary({ service }: { service: Service }): VNode {
 }
 
 function Buttons({ service, propose }: { service: Service; propose: Propose }): VNode {
-  const replicas = String(service.status?.desired);
+  // A sleeping service has 0, and scaling it to that would stop it for good.
+  const replicas = String(Math.max(service.status?.desired ?? 0, 1));
   return (
     <>
       {service.spec?.mode.case !== "global" && (
@@ -123,19 +127,17 @@ function Buttons({ service, propose }: { service: Service; propose: Propose }): 
 
 function Tab({ service, stack, name, tab, propose }: Address & { service: Service; propose?: Propose }): VNode {
   const { deployment, silentNodes } = service;
+  const outages = useOutages().touching(stack, name);
   switch (tab) {
     case "":
       return (
         <>
+          <OutageCards outages={outages} />
           {deployment && deploymentState(deployment, Date.now()) && (
             <DeploymentCard service={service} deployment={deployment} propose={propose} />
           )}
-          <Diagnosis service={service} />
-          {service.scaling ? (
-            <AutoscaledSignals key={stack} id={service.id} stack={stack} name={name} />
-          ) : (
-            <Signals stack={stack} name={name} />
-          )}
+          <Diagnosis service={service} hasOutage={outages.length > 0} />
+          <Signals stack={stack} name={name} />
         </>
       );
     case "settings":

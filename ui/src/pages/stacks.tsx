@@ -10,6 +10,7 @@ import { count, word } from "../format";
 import { groupBy } from "../group";
 import { useQuery } from "../live";
 import { stackName, stackPath } from "../paths";
+import { useOutages } from "../problems";
 import { replicaCount, replicaState } from "../status";
 import { ALL_STACKS, Filtered, nameColumn, POLL_MS, sizeOf, stateColumn, timeColumn } from "./lists";
 import { usageColumns } from "./service-table";
@@ -32,9 +33,11 @@ export function StacksPage(): VNode {
   const usage = useQuery(api.history.listServiceUsage, ALL_STACKS, POLL_MS);
   const filter = useFilter("Filter stacks");
   const byStack = groupBy(usage.data?.services, (it) => it.stack);
+  const outages = useOutages();
+  const stateOf = (stack: Stack) => outages.stateOfStack(stack.name, replicaState(stack));
   const columns: Column<Stack>[] = [
     nameColumn(title, (it) => stackPath(it.name)),
-    stateColumn(replicaState),
+    stateColumn(stateOf),
     { title: "Ready", cell: replicaCount },
     { title: "Objects", cell: (it) => <span class="muted">{contents(it)}</span>, minor: true },
     ...usageColumns<Stack>((it) => totalUsage(byStack.get(title(it)))),
@@ -44,7 +47,7 @@ export function StacksPage(): VNode {
   return (
     <Page title="Stacks" summary={sizeOf(stacks)} actions={filter.input}>
       <div class="card">
-        <Filtered query={stacks} filter={filter} texts={(it) => [title(it), replicaState(it).label]} empty={empty}>
+        <Filtered query={stacks} filter={filter} texts={(it) => [title(it), stateOf(it).label]} empty={empty}>
           {(rows) => <Table label="Stacks" columns={columns} rows={rows} rowKey={title} />}
         </Filtered>
       </div>

@@ -26,11 +26,18 @@ export function StartConfirmation({ job, onStarted, ...handlers }: StartProps): 
   const isReplaced = job.spec?.job?.overlap === OverlapPolicy.REPLACE;
   const mayStart = !active || isReplaced || job.spec?.job?.overlap === OverlapPolicy.ALLOW;
   return (
-    <Confirmation {...handlers} verb="Run" subject={nameOf(job)} isReady={mayStart} perform={start}>
+    <Confirmation
+      {...handlers}
+      verb="Run"
+      subject={nameOf(job)}
+      isReady={mayStart}
+      caution={active && isReplaced ? `Run ${active.number} has not ended, and will be stopped.` : undefined}
+      perform={start}
+    >
       <p class="muted">A run starts now, with the image {imageName(job.spec?.container?.image)}.</p>
-      {active && (
+      {active && !isReplaced && (
         <Notice tone="warn">
-          Run {active.number} has not ended{isReplaced && ", and will be stopped"}
+          Run {active.number} has not ended
           {!mayStart && ", and runs may not overlap"}.
         </Notice>
       )}

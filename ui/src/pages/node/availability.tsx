@@ -33,6 +33,9 @@ export function DrainConfirmation({ node, ...handlers }: NodeDialogProps): VNode
       verb="Drain"
       subject={nodeName(node)}
       isReady={preview.data !== undefined}
+      caution={
+        preview.data?.length ? "The containers that cannot move are down until the node is active again." : undefined
+      }
       perform={(_, options) => setAvailability(node, Availability.DRAINED, options)}
     >
       <p class="muted">

@@ -1,25 +1,27 @@
-// The list of what needs attention.
+// The outages, and the list of what else needs attention.
 
 import type { VNode } from "preact";
-import { useState } from "preact/hooks";
+import { useContext, useState } from "preact/hooks";
 
 import type { Node } from "#proto/node";
-import { api } from "../../api";
 import { Card } from "../../components/layout";
+import { Prose } from "../../components/prose";
 import { Notice, Status } from "../../components/states";
 import { count } from "../../format";
-import { useQuery } from "../../live";
-import { POLL_MS } from "../lists";
+import { ProblemsContext } from "../../problems";
+import { OutageCards } from "../outage/cards";
 import { concernsOf, type ConcernGroup } from "./concerns";
 
 /** Rows of a group that are shown at first, and how many each click adds. */
 const [FIRST_ROWS, MORE_ROWS] = [4, 25];
 
 export function Attention({ nodes = [] }: { nodes?: Node[] }): VNode {
-  const { data, error } = useQuery(api.problems.listProblems, {}, POLL_MS);
-  const total = data?.problems.length ?? 0;
+  const { data, error, outages } = useContext(ProblemsContext);
+  const onCards = new Set(outages.all.flatMap(({ problems }) => problems));
+  const others = data?.problems.filter((problem) => !onCards.has(problem)) ?? [];
+  const total = others.length;
   const isLoading = !data && !error;
-  return (
+  const list = (
     <Card
       title="Needs attention"
       hint={total > 0 && count(total)}
@@ -28,7 +30,7 @@ export function Attention({ nodes = [] }: { nodes?: Node[] }): VNode {
     >
       {error && <Notice tone="warn">Could not check for problems: {error.rawMessage}</Notice>}
       <ul class="concerns" aria-busy={isLoading}>
-        {concernsOf(data?.problems ?? [], nodes).map((group) => (
+        {concernsOf(others, nodes).map((group) => (
           <Group key={group.id} {...group} />
         ))}
         {total === 0 && !error && !data?.incomplete && (
@@ -38,6 +40,12 @@ export function Attention({ nodes = [] }: { nodes?: Node[] }): VNode {
         )}
       </ul>
     </Card>
+  );
+  return (
+    <>
+      <OutageCards outages={outages.all} />
+      {(outages.all.length === 0 || total > 0 || error) && list}
+    </>
   );
 }
 
@@ -53,7 +61,9 @@ function Group({ concerns }: ConcernGroup): VNode {
           <a href={href}>{subject}</a>
           <div class="muted">
             {lines.map((line) => (
-              <div key={line}>{line}</div>
+              <div key={line}>
+                <Prose text={line} />
+              </div>
             ))}
             {incidentHref && (
               <p>

@@ -11,7 +11,8 @@ import { count } from "../../format";
 import { groupBy } from "../../group";
 import { containerName, nodeName, qualified } from "../../names";
 import { nodePath, stackName } from "../../paths";
-import { conditionState, containerState, hasEnded, nodeState, worstFirst } from "../../status";
+import { useOutages } from "../../problems";
+import { conditionState, hasEnded, nodeState, worstFirst } from "../../status";
 import { StateLabel } from "../lists";
 import { CpuMeter, MemoryMeter } from "../node/meter";
 import { withoutReplaced, workloadPath } from "../workloads";
@@ -64,18 +65,23 @@ interface NodeCardProps {
 }
 
 function NodeCard({ node, usage, containers, jobs }: NodeCardProps): VNode {
+  const outages = useOutages();
+  const stateOf = (it: Container) => outages.stateOfContainer(it);
+
   function chip(container: Container) {
     const { id, stack, serviceName } = container;
-    const { label, tone } = containerState(container);
+    const { label, tone } = stateOf(container);
     const title = `${qualified(stack, containerName(container))}: ${label}`;
     return (
       <a key={id} href={workloadPath(jobs, stack, serviceName, "containers")} title={title} aria-label={title}>
-        <Status tone={tone}>{containerName(container)}</Status>
+        <Status tone={tone}>
+          {containerName(container)} {tone === "bad" && <span class="toned">{label}</span>}
+        </Status>
       </a>
     );
   }
 
-  const shown = worstFirst(containers, containerState).slice(0, MAX_CONTAINERS);
+  const shown = worstFirst(containers, stateOf).slice(0, MAX_CONTAINERS);
   const byStack = groupBy(shown, ({ stack }) => stackName(stack));
   return (
     <article class="card node-card">

@@ -2,6 +2,7 @@
 
 import type { CallOptions, Client } from "@connectrpc/connect";
 
+import { VerdictOutcome } from "#proto/deployment";
 import { DeploymentAction, type Deployments, type ServiceRevision } from "#proto/rollout";
 import type { Service } from "#proto/service";
 import { mayPromote, stages } from "./summary";
@@ -30,6 +31,15 @@ export function isStale(action: Action, seen: Service, now: Service): boolean {
     default:
       return false;
   }
+}
+
+/** Says why a revision should not run again: it was found worse, or was undone. `revisions` are oldest first. */
+export function whyNotToRestore(target: ServiceRevision, revisions: readonly ServiceRevision[]): string | undefined {
+  const verdict = target.deployment?.verdict;
+  if (verdict?.outcome === VerdictOutcome.WORSE)
+    return `Revision ${target.number} did worse than the one before it: ${verdict.message}.`;
+  const next = revisions.find(({ number }) => number > target.number);
+  return next?.deployment?.restoresRevision ? `Revision ${target.number} was rolled back.` : undefined;
 }
 
 /** Performs an action, and returns the manager's warnings. */

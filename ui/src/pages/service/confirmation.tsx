@@ -3,6 +3,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 
+import { VerdictOutcome } from "#proto/deployment";
 import type { Service } from "#proto/service";
 import { api } from "../../api";
 import { Confirmation, type DialogHandlers } from "../../components/confirmation";
@@ -10,7 +11,7 @@ import { Loaded, Notice } from "../../components/states";
 import { count } from "../../format";
 import { useQuery, type Query } from "../../live";
 import { nameOf } from "../../names";
-import { isStale, perform, type Action } from "./actions";
+import { isStale, perform, whyNotToRestore, type Action } from "./actions";
 import { Judgement } from "./deployment";
 import { stages } from "./summary";
 
@@ -22,21 +23,30 @@ interface ServiceConfirmationProps extends DialogHandlers {
   proposed: Action;
 }
 
+/** An action, and the harm that it is likely to do. */
+interface Prepared {
+  action: Action;
+  caution?: string;
+}
+
 /** Completes a rollback with the revision that the manager would choose, so that the user confirms that one. */
-function useWithTarget(action: Action, service: Service): Query<Action> {
-  const lacksTarget = action.kind === "rollback" && action.to === undefined;
-  const request = lacksTarget ? { service: service.id } : undefined;
+function usePrepared(action: Action, service: Service): Query<Prepared> {
+  const request = action.kind === "rollback" ? { service: service.id } : undefined;
   const { data, error } = useQuery(api.deployments.listServiceRevisions, request);
-  if (!lacksTarget) return { data: action };
+  if (action.kind === "promote" && service.deployment?.verdict?.outcome === VerdictOutcome.WORSE) {
+    return { data: { action, caution: "The new containers do worse than the old ones." } };
+  }
+  if (action.kind !== "rollback") return { data: { action } };
   if (!data) return { error };
-  return { data: { kind: "rollback", to: data.revisions.find(({ number }) => number === data.rollbackRevision) } };
+  const to = action.to ?? data.revisions.find(({ number }) => number === data.rollbackRevision);
+  return { data: { action: { kind: "rollback", to }, caution: to && whyNotToRestore(to, data.revisions) } };
 }
 
 export function ServiceConfirmation({ service, proposed, ...handlers }: ServiceConfirmationProps): VNode {
   const [seen] = useState(service);
   const [entered, setEntered] = useState(proposed);
-  const completed = useWithTarget(entered, service);
-  const action = completed.data ?? entered;
+  const completed = usePrepared(entered, service);
+  const action = completed.data?.action ?? entered;
   return (
     <Confirmation
       {...handlers}
@@ -45,6 +55,7 @@ export function ServiceConfirmation({ service, proposed, ...handlers }: ServiceC
       input={action.kind === "scale" ? action.replicas : undefined}
       isReady={completed.data !== undefined}
       outdated={isStale(entered, seen, service) ? "deployment" : undefined}
+      caution={completed.data?.caution}
       perform={(requestId, options) => perform(api.deployments, action, { service: service.id, requestId }, options)}
     >
       {action.kind === "scale" && (
@@ -55,7 +66,7 @@ export function ServiceConfirmation({ service, proposed, ...handlers }: ServiceC
             required
             min={0}
             max={MAX_REPLICAS}
-            defaultValue={seen.status?.desired}
+            defaultValue={proposed.kind === "scale" ? proposed.replicas : undefined}
             onFocus={(event) => event.currentTarget.select()}
             onInput={(event) => setEntered({ kind: "scale", replicas: event.currentTarget.value })}
           />

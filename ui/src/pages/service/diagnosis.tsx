@@ -30,7 +30,8 @@ const ABOUT_REQUESTS = [
   FindingKind.SLOW_PEER,
 ];
 
-export function Diagnosis({ service }: { service: Service }): VNode {
+/** `hasOutage` says that the page has the card of an outage, which tells the cause. */
+export function Diagnosis({ service, hasOutage }: { service: Service; hasOutage: boolean }): VNode {
   const report = useQuery(
     api.stats.getFindings,
     { service: service.id, allKinds: true, withLogLines: true },
@@ -50,13 +51,18 @@ export function Diagnosis({ service }: { service: Service }): VNode {
   const relevant = cause ? findings.filter(({ kind }) => !ABOUT_REQUESTS.includes(kind)) : findings;
   const past = usePastToggle(relevant);
   const listed = relevant.filter(past.isShown);
-  const isHealthy = !cause && troubled.length === 0;
+  const isHealthy = !cause && !hasOutage && troubled.length === 0;
   const error = listing.error ?? report.error;
   const isLoading = !error && !(report.data && listing.data);
+  const isEmpty =
+    hasOutage &&
+    !error &&
+    troubled.length + relevant.length + remarks(service).length === 0 &&
+    !report.data?.gaps.length;
   const card = (
     <Card title="Findings" hint={findingsHint(report.data)} actions={past.button}>
       {error && <Notice tone="warn">Findings may be missing: {error.rawMessage}</Notice>}
-      {cause && <Cause cause={cause} />}
+      {cause && !hasOutage && <Cause cause={cause} stack={service.stack} />}
       <ul class="findings" aria-busy={isLoading}>
         {shown.map((replica) => {
           const { tone } = containerState(replica.latest);
@@ -96,7 +102,7 @@ export function Diagnosis({ service }: { service: Service }): VNode {
         )}
       </ul>
       <FindingList findings={listed} gaps={report.data?.gaps} />
-      {lastIncident && (isHealthy || !lastIncident.endedAt) && (
+      {lastIncident && !hasOutage && (isHealthy || !lastIncident.endedAt) && (
         <p class="muted">
           <a href={incidentPath(service.stack, lastIncident.id)}>
             {lastIncident.endedAt ? "Last incident" : "Ongoing incident"}
@@ -109,7 +115,7 @@ export function Diagnosis({ service }: { service: Service }): VNode {
   );
   return (
     <>
-      {card}
+      {!isEmpty && card}
       <Routes routes={routes} />
     </>
   );

@@ -12,6 +12,8 @@ import { isTransient, useStream } from "../../live";
 import { useParameter } from "../../router";
 import { useBatches } from "./batches";
 import { CAPACITY, LogBuffer, plainText, type Line } from "./log-buffer";
+import { SearchForm, useLogSelection } from "./log-search";
+import type { LogSelection, LogSource } from "./log-selection";
 import "./logs.css";
 
 /** Number of lines that are drawn, and that each "Show earlier lines" adds. */
@@ -21,37 +23,43 @@ const SLACK = 8;
 /** Number of lines that are read without a break. */
 const BURST = 500;
 
-interface LogViewProps {
-  /** One of `stack`, `service` and `container` is required. */
-  stack?: string;
-  /** An id or a qualified name, like `container`. */
-  service?: string;
-  container?: string;
+interface LogViewProps extends LogSource {
   /** The more there are, the fewer past lines are requested of each. */
   replicas?: number;
 }
 
-export function LogView(props: LogViewProps): VNode {
-  return <Follower key={props.stack ?? props.service ?? props.container} {...props} />;
+export function LogView({ replicas, ...source }: LogViewProps): VNode {
+  const selection = useLogSelection();
+  const { search, since, until } = selection;
+  const key = JSON.stringify([source, search?.text, String(since?.seconds), String(until?.seconds)]);
+  return (
+    <div class="card logs" key={key}>
+      <SearchForm source={source} />
+      <Follower {...{ source, selection, replicas }} />
+    </div>
+  );
+}
+
+interface FollowerProps {
+  source: LogSource;
+  selection: LogSelection;
+  replicas?: number;
 }
 
 /** Streams into `buffer`, and calls `changed` for each line. */
-function useLogStream(
-  { stack, service, container, replicas = 1 }: LogViewProps,
-  buffer: LogBuffer,
-  changed: () => void,
-) {
+function useLogStream({ source, selection, replicas = 1 }: FollowerProps, buffer: LogBuffer, changed: () => void) {
   const [hasEnded, setEnded] = useState(false);
+  const follow = selection.until === undefined;
   async function* open(options: CallOptions) {
     if (hasEnded) return;
     const range = buffer.resume(Math.ceil(CAPACITY / Math.max(replicas, 10)));
     let received = 0;
-    for await (const response of api.logs.streamLogs({ stack, service, container, follow: true, ...range }, options)) {
+    for await (const response of api.logs.streamLogs({ ...source, ...selection, follow, ...range }, options)) {
       yield response;
       // In a flood the next line is always there, and the page would never get to handle input.
       if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
     }
-    setEnded(container !== undefined && !options.signal?.aborted);
+    setEnded((source.container !== undefined || !follow) && !options.signal?.aborted);
   }
   const error = useStream(
     open,
@@ -64,12 +72,12 @@ function useLogStream(
   return { error, hasEnded };
 }
 
-function Follower(props: LogViewProps): VNode {
+function Follower(props: FollowerProps): VNode {
   const [buffer] = useState(() => new LogBuffer());
   const [batch, changed] = useBatches();
   const { error, hasEnded } = useLogStream(props, buffer, changed);
 
-  const filter = useFilter("Filter lines");
+  const filter = useFilter("Filter these lines");
   const [replica, setReplica] = useParameter("replica");
   // While paused, the stream goes on into the buffer and the page stands still.
   const [paused, setPaused] = useState<{ lines: Line[]; limit: number }>();
@@ -92,10 +100,10 @@ function Follower(props: LogViewProps): VNode {
   const shown = lines.slice(-limit);
   const width = (of: (line: Line) => string) => `${Math.max(0, ...shown.map((line) => of(line).length))}ch`;
   return (
-    <div class="card logs">
+    <>
       <div class="row logs-head">
         {filter.input}
-        {!props.container && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
+        {!props.source.container && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
         <div class="row end">
           <span class="muted small">
             {live.length === CAPACITY && "latest "}
@@ -131,13 +139,17 @@ function Follower(props: LogViewProps): VNode {
             <Row key={line.key} line={line} />
           ))}
           {lines.length === 0 && (
-            <Empty title={filter.text || replica ? "No line matches" : "No output"}>
+            <Empty
+              title={
+                filter.text || replica || Object.values(props.selection).some(Boolean) ? "No line matches" : "No output"
+              }
+            >
               What containers write to stdout and stderr appears here as it is written.
             </Empty>
           )}
         </div>
       </div>
-    </div>
+    </>
   );
 }
 

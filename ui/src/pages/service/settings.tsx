@@ -2,10 +2,13 @@
 
 import type { ComponentChildren, VNode } from "preact";
 
+import type { Autoscale } from "#proto/scaling";
 import type { ContainerSpec, HealthCheck, SecretMount, Service, ServiceSpec } from "#proto/service";
 import { list } from "../../api";
+import { Concealed } from "../../components/concealed";
 import { Card } from "../../components/layout";
 import { Loaded } from "../../components/states";
+import { duration, rate, seconds } from "../../format";
 import { useQuery } from "../../live";
 import { nameOf } from "../../names";
 import { RuleMatch } from "../ingresses/rule-match";
@@ -43,6 +46,7 @@ export function SettingsTab({ service }: { service: Service }): VNode | null {
         />
         <Section title="Environment" settings={variables(env)} />
         <Section title="Resources" settings={resources(spec)} />
+        {spec.autoscale && <Section title="Autoscaling" settings={autoscaling(spec.autoscale)} />}
         <Section title="Mounts" settings={mounts.map((mount) => [mount.target, mountSource(mount)])} />
         <Section title="Health check" settings={healthCheck ? health(healthCheck) : []} />
         <Section title="Secrets" settings={targets(secrets, "/run/secrets")} />
@@ -67,7 +71,7 @@ function Section({ title, settings }: { title: string; settings: Setting[] }): V
       ) : (
         <dl class="settings">
           {shown.map(([name, value]) => (
-            <div>
+            <div key={name}>
               <dt>{name}</dt>
               <dd>{value}</dd>
             </div>
@@ -116,7 +120,10 @@ function program(container: ContainerSpec): Setting[] {
 function variables(env: Record<string, string>): Setting[] {
   return Object.keys(env)
     .sort()
-    .map((name) => [name, literal(env[name] || '""')]);
+    .map((name) => {
+      const value = literal(env[name] || '""');
+      return [name, env[name] === HIDDEN ? value : <Concealed name={name}>{value}</Concealed>];
+    });
 }
 
 function resources({ resources, constraints }: ServiceSpec): Setting[] {
@@ -124,6 +131,17 @@ function resources({ resources, constraints }: ServiceSpec): Setting[] {
     ["Limits", amountsText(resources?.limits) || "none"],
     ["Reservations", amountsText(resources?.reservations) || "none"],
     ["Constraints", lines(constraints.map(literal))],
+  ];
+}
+
+/** Defaults are those that scaling.proto states. */
+function autoscaling({ minReplicas, maxReplicas = 1, cpuMillis, requestsPerSecond, idleAfter }: Autoscale): Setting[] {
+  const min = minReplicas ?? (idleAfter ? 0 : 1);
+  return [
+    ["Replicas", `${min} to ${maxReplicas}`],
+    ["CPU target", cpuMillis !== undefined && `${Number(cpuMillis) / 1000} cores for each`],
+    ["Request target", requestsPerSecond !== undefined && `${rate(requestsPerSecond)} for each`],
+    ["Sleeps after", min === 0 && duration(idleAfter ? seconds(idleAfter) : 15 * 60)],
   ];
 }
 

@@ -8,21 +8,12 @@ import { Heatmap } from "../../charts/heatmap";
 import { useHistory } from "../../charts/history";
 import { Charts, CpuPanel, DnsPanel, ErrorsPanel, LatencyPanel, MemoryPanel, RequestsPanel } from "../../charts/panels";
 import { peak } from "../../charts/series";
-import type { Mark } from "../../charts/timeline";
 import { WindowPicker } from "../../charts/window";
 import { Card } from "../../components/layout";
 import { Table, type Column } from "../../components/table";
 import { Ago } from "../../components/time";
-import { count, seconds } from "../../format";
-import { useEvents } from "../events/stream";
-
-interface SignalsProps {
-  stack: string;
-  name: string;
-  marks?: Mark[];
-}
-
-const SCALING_EVENTS = ["service.scaled", "service.slept", "service.woke"];
+import { count } from "../../format";
+import { useMarks } from "../marks";
 
 const NAME_COLUMNS: Column<FailingName>[] = [
   { title: "Name", cell: ({ name }) => <code>{name}</code>, sort: ({ name }) => name },
@@ -42,16 +33,9 @@ function asServed(data?: GetHistoryResponse): GetHistoryResponse | undefined {
   };
 }
 
-/** Marks the autoscaler's changes. Only its services need that stream of events. */
-export function AutoscaledSignals({ id, stack, name }: SignalsProps & { id: string }): VNode {
-  const { data = [] } = useEvents(SCALING_EVENTS, stack);
-  const own = data.filter(({ objectId }) => objectId === id);
-  const marks = own.map(({ at, message }) => ({ time: at ? seconds(at) : 0, text: message }));
-  return <Signals stack={stack} name={name} marks={marks} />;
-}
-
-export function Signals({ stack, name, marks }: SignalsProps): VNode {
+export function Signals({ stack, name }: { stack: string; name: string }): VNode {
   const history = useHistory({ service: `${stack}/${name}` });
+  const marks = useMarks(stack, name);
   const served = useMemo(() => asServed(history.data), [history.data]);
   const requests = served ? { data: served } : history;
   const { createTimes, startTimes, stopTimes, failingNames = [] } = history.data ?? {};
@@ -64,7 +48,7 @@ export function Signals({ stack, name, marks }: SignalsProps): VNode {
         </div>
       </div>
       <Charts history={history} marks={marks}>
-        <RequestsPanel history={requests} marks={marks} hint={served && "from any client"} />
+        <RequestsPanel history={requests} hint={served && "from any client"} />
         <ErrorsPanel history={requests} />
         <LatencyPanel history={requests} />
         <Heatmap
@@ -92,7 +76,7 @@ export function Signals({ stack, name, marks }: SignalsProps): VNode {
           empty="No container was stopped in this window"
         />
         <DnsPanel history={history} />
-        <CpuPanel history={history} marks={marks} />
+        <CpuPanel history={history} />
         <MemoryPanel history={history} />
       </Charts>
       {failingNames.length > 0 && (

@@ -21,8 +21,7 @@ export function HistoryTab({ stack }: { stack: string }): VNode {
 function History({ stack, revisions }: { stack: string; revisions: StackRevision[] }): VNode {
   const mayDeploy = useMayDeploy(stack);
   const { proposed, propose, handlers, warnings } = useProposal<{ to?: bigint }>();
-  const latest = revisions.at(-1);
-  if (!latest) return <Empty title="No revisions">Each apply that changes the stack adds one.</Empty>;
+  if (revisions.length === 0) return <Empty title="No revisions">Each apply that changes the stack adds one.</Empty>;
   return (
     <>
       {warnings}
@@ -47,7 +46,7 @@ function History({ stack, revisions }: { stack: string; revisions: StackRevision
           />
         )}
       </RevisionList>
-      {proposed && <RollbackConfirmation stack={stack} to={proposed.to} latest={latest.number} {...handlers} />}
+      {proposed && <RollbackConfirmation stack={stack} to={proposed.to} revisions={revisions} {...handlers} />}
     </>
   );
 }

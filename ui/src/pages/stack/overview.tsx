@@ -12,6 +12,9 @@ import { count } from "../../format";
 import { useQuery, type Query } from "../../live";
 import { ServiceMap } from "../../map/service-map";
 import { servicePath } from "../../paths";
+import { useOutages } from "../../problems";
+import { useMarks } from "../marks";
+import { OutageCards } from "../outage/cards";
 import { ServiceTable } from "../service-table";
 import { FindingList, findingsHint, usePastToggle } from "../service/findings";
 import "./overview.css";
@@ -23,11 +26,13 @@ const MAX_SERVICES_WITH_FINDINGS = 8;
 export function OverviewTab({ stack, jobs }: { stack: string; jobs: string[] }): VNode {
   const services = useQuery(list.services, { stack });
   const findings = useQuery(api.stats.getFindings, { stack, allKinds: true }, FINDINGS_MS);
+  const outages = useOutages();
   return (
     <>
+      <OutageCards outages={outages.touching(stack)} />
       <ServiceMap
         stack={stack}
-        members={{ services: services.data ?? [], findings: findings.data?.services ?? [], jobs }}
+        members={{ services: services.data ?? [], findings: findings.data?.services ?? [], jobs, outages }}
       />
       <Findings stack={stack} query={findings} jobs={jobs} />
       <Traffic stack={stack} />
@@ -54,6 +59,7 @@ function Findings({ stack, query, jobs }: { stack: string; query: Query<GetFindi
     .map(({ name, findings }) => ({ name, findings: findings.filter(past.isShown) }))
     .filter(({ findings }) => findings.length > 0)
     .sort((a, b) => Number(isOngoing(b.findings)) - Number(isOngoing(a.findings)));
+  const hasOutage = useOutages().touching(stack).length > 0;
   const omitted = affected.length - MAX_SERVICES_WITH_FINDINGS;
   return (
     <Card title="Findings" hint={findingsHint(query.data)} actions={past.button}>
@@ -61,7 +67,7 @@ function Findings({ stack, query, jobs }: { stack: string; query: Query<GetFindi
         {({ gaps }) => (
           <>
             {affected.length === 0 && gaps.every(({ window }) => window) && (
-              <p class="muted">The measurements show no ongoing problem.</p>
+              <p class="muted">{hasOutage ? "None beside the outage." : "The measurements show no ongoing problem."}</p>
             )}
             <div class="stack-findings">
               {affected.slice(0, MAX_SERVICES_WITH_FINDINGS).map(({ name, findings }) => (
@@ -82,8 +88,9 @@ function Findings({ stack, query, jobs }: { stack: string; query: Query<GetFindi
 
 function Traffic({ stack }: { stack: string }): VNode {
   const history = useHistory({ stack });
+  const marks = useMarks(stack);
   return (
-    <Charts history={history}>
+    <Charts history={history} marks={marks}>
       <RequestsPanel history={history} />
       <LatencyPanel history={history} />
       <DnsPanel history={history} />

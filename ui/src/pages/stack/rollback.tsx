@@ -4,6 +4,7 @@ import type { CallOptions } from "@connectrpc/connect";
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 
+import type { StackRevision } from "#proto/stack";
 import { api } from "../../api";
 import { Confirmation, type DialogHandlers } from "../../components/confirmation";
 import { Loaded, Notice } from "../../components/states";
@@ -15,13 +16,19 @@ interface RollbackProps extends DialogHandlers {
   stack: string;
   /** Without it, the manager chooses the revision. */
   to?: bigint;
-  /** The number of the stack's latest revision. */
-  latest: bigint;
+  /** Oldest first. */
+  revisions: readonly StackRevision[];
 }
 
-export function RollbackConfirmation({ stack, to, latest, ...handlers }: RollbackProps): VNode {
+export function RollbackConfirmation({ stack, to, revisions, ...handlers }: RollbackProps): VNode {
+  const latest = revisions.at(-1)?.number;
   const [seen] = useState(latest);
   const preview = useQuery(api.stacks.rollbackStack, { stack, revision: to, dryRun: true });
+
+  const target = preview.data?.revision;
+  // The changes outside of apply that a rollback has found are a revision before it.
+  const next = revisions.find(({ number, drift }) => target !== undefined && number > target && !drift);
+  const wasUndone = next !== undefined && next.restoresRevision !== 0n && next.restoresRevision !== target;
 
   async function rollBack(requestId: string, options: CallOptions) {
     const { plan } = await api.stacks.rollbackStack({ stack, revision: preview.data?.revision, requestId }, options);
@@ -35,6 +42,7 @@ export function RollbackConfirmation({ stack, to, latest, ...handlers }: Rollbac
       subject={stack}
       isReady={preview.data !== undefined}
       outdated={seen === latest ? undefined : "stack"}
+      caution={wasUndone ? `Revision ${target} was rolled back.` : undefined}
       perform={rollBack}
     >
       <Loaded query={preview}>

@@ -1,0 +1,47 @@
+// The lines that are asked of the nodes, and a file of them.
+
+import { timestampDate } from "@bufbuild/protobuf/wkt";
+
+import type { LogLine, StreamLogsResponse } from "#proto/logs";
+import { seconds } from "../../format";
+import { containerName } from "../../names";
+
+/** A download is held in the browser's memory until it is sorted. */
+export const MAX_DOWNLOAD = { bytes: 64 << 20, lines: 300_000 };
+
+/** One of them is required. Each is an id or a qualified name. */
+export interface LogSource {
+  stack?: string;
+  service?: string;
+  container?: string;
+}
+
+interface Time {
+  seconds: bigint;
+  nanos: number;
+}
+
+/** Fields of a request for logs. */
+export interface LogSelection {
+  search?: { text: string; ignoreCase: boolean };
+  since?: Time;
+  until?: Time;
+}
+
+/** Converts the parameters of an address. Times are seconds since the Unix epoch; what is no such number is ignored. */
+export function selectionOf({ grep, since, until }: { grep: string; since: string; until: string }): LogSelection {
+  const time = (text: string) => (/^\d{1,11}$/.test(text) ? { seconds: BigInt(text), nanos: 0 } : undefined);
+  return { search: grep ? { text: grep, ignoreCase: true } : undefined, since: time(since), until: time(until) };
+}
+
+/** Returns the parts of a file with these lines, oldest first, each after its time and its container. */
+export function logFile(responses: readonly StreamLogsResponse[]): BlobPart[] {
+  const timeOf = (line?: LogLine) => (line?.time ? seconds(line.time) : 0);
+  return responses
+    .toSorted((a, b) => timeOf(a.line) - timeOf(b.line))
+    .flatMap((response) => {
+      const { time, text = new Uint8Array() } = response.line ?? {};
+      const prefix = `${time ? timestampDate(time).toISOString() : ""} ${containerName(response)}@${response.hostname}`;
+      return [`${prefix} | `, text.slice(), "\n"];
+    });
+}
