@@ -25,6 +25,29 @@ fn manifest(kind: &str, name: &str, fields: &str, script: &str) -> String {
 }
 
 #[test]
+fn one_off_jobs_share_their_series() {
+    let world = World::with_warren("job-series");
+    for _ in 0..3 {
+        let _ = run(&world, &["--rm"], "true").succeeded();
+    }
+    let _ = run(&world, &["--rm", "--name", "job-named"], "true").succeeded();
+    let mut waiting = world.warren_command();
+    waiting.args(["job", "run", "--rm", image_name(), "--", "sh", "-c", EXIT_ON_SIGTERM]);
+    let _waiting = Process::start("waiting", &mut waiting, world.directory.path());
+
+    let starts = "warren_container_start_duration_seconds_count";
+    for port in [world.agent_port, world.manager_port] {
+        let counted = |service| world.metrics(port).sum(starts, &[service]);
+        until("all are counted", || (counted("\"job-*\"") == 4.0 && counted("\"job-named\"") == 1.0).then_some(()));
+    }
+    assert!(world.agent_metrics().sum("warren_container_memory_bytes", &["\"job-*\""]) > 0.0);
+    let (_, text) = world.get(world.agent_port, "/metrics").expect("metrics");
+    let of_jobs = text.lines().filter(|series| series.contains("\"job-"));
+    let own = Vec::from_iter(of_jobs.filter(|series| !series.contains("job-*") && !series.contains("job-named")));
+    assert_eq!(own, [""; 0]);
+}
+
+#[test]
 fn a_job_prints_its_exact_output_and_exits_with_its_code() {
     let world = World::with_warren("job-run");
     let output = run(&world, &["--rm"], "echo warning >&2; seq 20000; printf '%40000s' end");

@@ -20,7 +20,7 @@ const KEPT: Duration = Duration::from_secs(300);
 /// Number of CPU times kept per slot. Beyond that, those of containers that no longer exist are removed.
 const REMEMBERED: usize = 16;
 
-/// Name of a service, and a slot of it.
+/// Name of a service in metrics, and a slot of it.
 type Slot = (String, u32);
 
 /// Exports the resource usage of each slot's containers on this node. A slot's CPU counter continues from one container
@@ -59,7 +59,7 @@ impl Used {
     fn begin(&self, found: Vec<(RunningContainer, Usage)>, now: Instant) {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         for (container, usage) in found {
-            let slot = (container.service, container.slot);
+            let slot = (container.metric_name, container.slot);
             let spent =
                 slots.entry(slot).or_insert_with(|| SlotCpuTime { nanos: 0, running: HashMap::new(), seen: now });
             spent.running.insert(container.id, usage.cpu_nanos);
@@ -83,7 +83,7 @@ impl Used {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let mut memory = HashMap::<Slot, Option<(u64, u64)>>::new();
         for (container, usage) in found {
-            let slot = (container.service, container.slot);
+            let slot = (container.metric_name, container.slot);
             let spent = slots.entry(slot.clone()).or_insert_with(|| SlotCpuTime {
                 nanos: 0,
                 running: HashMap::new(),
@@ -133,9 +133,13 @@ impl Source for Used {
 mod tests {
     use super::*;
 
+    fn of_web(id: &str, slot: u32) -> RunningContainer {
+        RunningContainer { id: id.to_owned(), pid: 1, service: "web".to_owned(), metric_name: "web".to_owned(), slot }
+    }
+
     fn sample(used: &Used, found: &[(&str, u32, u64, u64)], now: Instant) -> Vec<(String, f64)> {
         let found = found.iter().map(|&(id, slot, cpu, memory)| {
-            let container = RunningContainer { id: id.to_owned(), pid: 1, service: "web".to_owned(), slot };
+            let container = of_web(id, slot);
             (container, Usage { cpu_nanos: cpu * 1_000_000_000, memory: Some((memory, 0)) })
         });
         let series = used.series(found.collect(), now);
@@ -172,7 +176,7 @@ mod tests {
         let _ = sample(&used, &[], after(1000));
         assert_eq!(sample(&used, &[("d", 1, 3, 5)], after(1001)), [cpu(1, 3.0), memory(1, 5.0)], "long forgotten");
         // CPU time from before the agent's start is not counted.
-        let found = RunningContainer { id: "e".to_owned(), pid: 1, service: "web".to_owned(), slot: 2 };
+        let found = of_web("e", 2);
         used.begin(vec![(found, Usage { cpu_nanos: 7_000_000_000, memory: None })], after(1001));
         assert_eq!(sample(&used, &[("e", 2, 9, 5)], after(1002)), [cpu(2, 2.0), memory(2, 5.0)]);
     }

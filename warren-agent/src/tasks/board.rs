@@ -12,8 +12,7 @@ use warren_proto::v1;
 #[derive(Debug, Default)]
 struct Entries {
     statuses: BTreeMap<String, v1::ContainerStatus>,
-    /// Service name and slot of each container.
-    owners: BTreeMap<String, (String, u32)>,
+    owners: BTreeMap<String, Owner>,
     unsent: BTreeSet<String>,
     /// Notifies the task that watches a container's readiness.
     hints: BTreeMap<String, Arc<Notify>>,
@@ -29,6 +28,20 @@ struct Entries {
     held: BTreeMap<String, CancellationToken>,
 }
 
+/// What a container belongs to, as in [`RunningContainer`].
+#[derive(Clone, Debug, Default)]
+struct Owner {
+    service: String,
+    metric_name: String,
+    slot: u32,
+}
+
+/// Returns the name that the service of a container has in metrics.
+pub(super) fn metric_name(assignment: &v1::Assignment) -> String {
+    let is_one_off = assignment.spec.as_ref().is_some_and(|spec| spec.labels.contains_key(warren_spec::ONE_OFF_LABEL));
+    warren_spec::metric_name(&assignment.service_name, is_one_off)
+}
+
 /// A running container.
 #[derive(Clone, Debug)]
 pub(crate) struct RunningContainer {
@@ -37,6 +50,8 @@ pub(crate) struct RunningContainer {
     pub(crate) pid: u32,
     /// Name of its service; empty if unknown.
     pub(crate) service: String,
+    /// The name of its service in metrics.
+    pub(crate) metric_name: String,
     /// Its slot; 0 for a global service.
     pub(crate) slot: u32,
 }
@@ -55,8 +70,10 @@ impl Board {
     }
 
     /// Records the service and slot of a container.
-    pub(crate) fn set_owner(&self, id: &str, service: &str, slot: u32) {
-        self.entries().owners.insert(id.to_owned(), (service.to_owned(), slot));
+    pub(crate) fn set_owner(&self, assignment: &v1::Assignment) {
+        let service = assignment.service_name.clone();
+        let owner = Owner { service, metric_name: metric_name(assignment), slot: assignment.slot };
+        self.entries().owners.insert(assignment.container_id.clone(), owner);
     }
 
     /// Lets the new containers of these services wait until the result is dropped.
@@ -198,8 +215,8 @@ impl Board {
         let entries = self.entries();
         let running = entries.statuses.iter().filter(|(_, status)| status.state() == v1::ContainerState::Running);
         let running = running.filter(|(id, _)| !entries.suspended.contains(*id)).map(|(id, status)| {
-            let (service, slot) = entries.owners.get(id).cloned().unwrap_or_default();
-            RunningContainer { id: id.clone(), pid: status.pid, service, slot }
+            let Owner { service, metric_name, slot } = entries.owners.get(id).cloned().unwrap_or_default();
+            RunningContainer { id: id.clone(), pid: status.pid, service, metric_name, slot }
         });
         running.collect()
     }
@@ -208,7 +225,7 @@ impl Board {
     pub(crate) fn started(&self, service: &str) -> Vec<String> {
         let entries = self.entries();
         let started = entries.statuses.iter().filter(|(_, status)| status.state() >= v1::ContainerState::Starting);
-        let own = started.filter(|(id, _)| entries.owners.get(*id).is_some_and(|(owner, _)| owner == service));
+        let own = started.filter(|(id, _)| entries.owners.get(*id).is_some_and(|owner| owner.service == service));
         own.map(|(id, _)| id.clone()).collect()
     }
 

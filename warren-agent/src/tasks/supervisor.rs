@@ -385,7 +385,7 @@ impl Supervisor {
             return;
         }
         self.shared.files.keep(&assignment);
-        self.shared.board.set_owner(&id, &assignment.service_name, assignment.slot);
+        self.shared.board.set_owner(&assignment);
         if let Some(status) = cached {
             self.shared.board.update(&id, |known| *known = status.clone());
         }
@@ -552,7 +552,10 @@ pub(crate) fn seed(host: &HostPaths, maps: &Maps, groups: &Mutex<Groups>, found:
         let Some(cgroup) = host.cgroup_of(pid) else { continue };
         // An observer names its groups differently, and two groups must not have the same labels.
         let group = match container.labels.get(runtime::SERVICE_LABEL).filter(|_| maps.options().registered_only) {
-            Some(service) => groups.number(maps, service),
+            Some(service) => {
+                let is_one_off = container.labels.contains_key(warren_spec::ONE_OFF_LABEL);
+                groups.number(maps, &warren_spec::metric_name(service, is_one_off))
+            }
             None => Ok(group::UNASSIGNED),
         };
         let signals = 1 << (StopOptions::from_labels(&container.labels).signal & 63);

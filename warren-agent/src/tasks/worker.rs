@@ -31,7 +31,7 @@ use self::{
 };
 use super::{
     Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, StopOrder, Timings,
-    writers::Writers,
+    board::metric_name, writers::Writers,
 };
 use crate::{
     blobs::Blobs,
@@ -369,7 +369,7 @@ impl Worker {
         if self.resumes {
             self.resume().await;
         }
-        self.shared.timings.container_added(&self.id, self.service());
+        self.shared.timings.container_added(&self.id, &self.metric_name());
         let mut missed = Vec::new();
         loop {
             for action in std::mem::take(&mut actions) {
@@ -417,6 +417,11 @@ impl Worker {
         self.assignment.as_ref().map_or("", |assignment| &assignment.service_name)
     }
 
+    /// Returns the name that it has in metrics.
+    fn metric_name(&self) -> String {
+        self.assignment.as_ref().map(metric_name).unwrap_or_default()
+    }
+
     /// Records the duration of a phase, for the metrics and for the container's next report.
     fn took(&self, phase: RuntimePhase, took: Duration) {
         let ended = SystemTime::now();
@@ -426,7 +431,7 @@ impl Worker {
             [ended - took, ended],
             &[("container.id", &self.id)],
         );
-        self.shared.timings.phase(self.service(), phase, took, exemplar);
+        self.shared.timings.phase(&self.metric_name(), phase, took, exemplar);
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         // Every change sets a single field, so a panic leaves the value consistent.
         let mut timing = self.took.lock().unwrap_or_else(PoisonError::into_inner);
@@ -616,10 +621,10 @@ impl Worker {
         });
         if let Some(began) = self.stop_began {
             let took = began.elapsed();
-            self.shared.timings.stopped(self.service(), took);
+            self.shared.timings.stopped(&self.metric_name(), took);
             self.note(|status| status.runtime.get_or_insert_default().stop_nanos = took.as_nanos() as u64);
         }
-        self.shared.timings.exited(self.service(), code, self.stop_began.is_some());
+        self.shared.timings.exited(&self.metric_name(), code, self.stop_began.is_some());
     }
 }
 

@@ -57,3 +57,8 @@ pub(crate) fn run(job: &v1::Job, number: Option<u32>) -> Result<&v1::JobRun, Err
 pub(crate) fn random_name(stem: &str) -> String {
     stem.chars().chain(['-']).chain((0..6).map(|_| rand::random_range('a'..='z'))).collect()
 }
+
+/// Marks the container of a job that has a [`random_name`] and will be removed, so that it gets no series of its own.
+pub(crate) fn mark_one_off(container: &mut v1::ContainerSpec) {
+    container.labels.insert(warren_spec::ONE_OFF_LABEL.to_owned(), String::new());
+}

@@ -138,8 +138,7 @@ impl Worker {
         }
         retry(|| self.shared.containerd.create_container(&image, &rootfs, &options, labels.clone())).await?;
         let readiness = self.readiness();
-        let (service, signal) = (&assignment.service_name, self.stop.signal);
-        self.shared.registrar.register(&self.id, service, signal, readiness.ports());
+        self.shared.registrar.register(&self.id, &self.metric_name(), self.stop.signal, readiness.ports());
         Ok(())
     }
 
@@ -341,7 +340,7 @@ impl Worker {
             Ok(created) => created.map_err(failed),
             Err(_) => Err(late("create").await),
         };
-        let pid = pid.inspect_err(|_| self.shared.timings.failed(self.service(), "create"))?;
+        let pid = pid.inspect_err(|_| self.shared.timings.failed(&self.metric_name(), "create"))?;
         let created = began.elapsed();
         // Recorded before the start, which may fail.
         self.note_in_memory(|status| status.pid = pid);
@@ -362,7 +361,7 @@ impl Worker {
                 Err(late("start").await)
             }
         };
-        started.inspect_err(|_| self.shared.timings.failed(self.service(), "start"))?;
+        started.inspect_err(|_| self.shared.timings.failed(&self.metric_name(), "start"))?;
         let started = began.elapsed();
         self.took(RuntimePhase::Start, started);
         if let Some(client) = client {

@@ -13,6 +13,7 @@ use crate::{
     health::{self, CheckedContainer, Health},
     readiness,
     runtime::TaskState,
+    tasks::board::metric_name,
 };
 
 /// Exit code of a container whose exit was missed.
@@ -183,7 +184,7 @@ impl Worker {
                     }
                     if is_timed && is_ready && runtime.ready_nanos == 0 {
                         runtime.ready_nanos = began.elapsed().as_nanos() as u64;
-                        shared.timings.ready(&assignment.service_name, began.elapsed());
+                        shared.timings.ready(&metric_name(&assignment), began.elapsed());
                     }
                     status.readiness = Some(readiness);
                 });

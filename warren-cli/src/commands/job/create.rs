@@ -87,6 +87,7 @@ fn spec(arguments: Arguments) -> v1::ServiceSpec {
         Missed::RunOnce => v1::MissedRunPolicy::RunOnce,
         Missed::Skip => v1::MissedRunPolicy::Skip,
     });
+    let is_one_off = arguments.rm && arguments.name.is_none();
     let mut spec = v1::ServiceSpec {
         name: arguments.name.unwrap_or_else(|| job::random_name("job")),
         container: Some(v1::ContainerSpec { image: arguments.image, ..Default::default() }),
@@ -103,6 +104,9 @@ fn spec(arguments: Arguments) -> v1::ServiceSpec {
         ..Default::default()
     };
     arguments.container.apply(&mut spec);
+    if is_one_off {
+        job::mark_one_off(spec.container.get_or_insert_default());
+    }
     spec
 }
 

@@ -203,7 +203,16 @@ impl Growth {
 pub(super) fn service_of<'a>(state: &'a State, labels: &Labels) -> Option<&'a Arc<Service>> {
     let stack: Stack = labels.get("stack").unwrap_or_default().parse().ok()?;
     let name = labels.get("service").or_else(|| labels.get("backend"))?;
-    state.service_named(&stack, name)
+    if name.ends_with('*') { one_off_job(state, &stack, name) } else { state.service_named(&stack, name) }
+}
+
+/// Returns the job behind a name that one-off jobs share in metrics. With several at once, none can be blamed.
+fn one_off_job<'a>(state: &'a State, stack: &Stack, shared_name: &str) -> Option<&'a Arc<Service>> {
+    let mut jobs = state.services().filter(|job| {
+        let is_one_off = job.spec.container.labels.contains_key(warren_spec::ONE_OFF_LABEL);
+        is_one_off && job.stack == *stack && warren_spec::metric_name(&job.spec.name, true) == shared_name
+    });
+    jobs.next().filter(|_| jobs.next().is_none())
 }
 
 /// Returns the quantity of a series that the archive keeps, and the counters to which its increase is added. A
@@ -244,4 +253,26 @@ fn archived_as(Topic { signal, subject, fault }: &Topic, labels: &Labels) -> Opt
         (Signal::Bytes, _) => (peer(), &[ReceivedBytes]),
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_manager_state::fixtures::{apply, founded, put, service};
+
+    use super::*;
+
+    #[test]
+    fn a_shared_name_stands_for_a_one_off_job_while_it_is_the_only_one() {
+        let one_off = |name| {
+            let mut job = service(name, name, 1);
+            Arc::make_mut(&mut job.spec.container).labels.insert(warren_spec::ONE_OFF_LABEL.to_owned(), String::new());
+            put(job)
+        };
+        let behind = |state: &State| one_off_job(state, &Stack::DEFAULT, "job-*").map(|job| job.spec.name.clone());
+        let mut state = founded();
+        apply(&mut state, [put(service("named", "job-named", 1)), one_off("web-run-abc"), one_off("job-abc")]);
+        assert_eq!(behind(&state).as_deref(), Some("job-abc"));
+        apply(&mut state, [one_off("job-def")]);
+        assert_eq!(behind(&state), None);
+    }
 }

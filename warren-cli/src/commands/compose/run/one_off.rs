@@ -112,6 +112,9 @@ fn job_of(service: v1::ServiceSpec, arguments: &Arguments) -> Result<v1::Service
         container.hostname.clear();
     }
     customize(&mut container, arguments)?;
+    if arguments.rm && arguments.name.is_none() {
+        job::mark_one_off(&mut container);
+    }
     Ok(v1::ServiceSpec {
         name: arguments.name.clone().unwrap_or_else(|| job::random_name(&format!("{name:.MAX_STEM$}-run"))),
         job: Some(v1::JobConfig::default()),
