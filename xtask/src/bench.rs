@@ -18,7 +18,7 @@ const PROGRAMS: [&str; 7] =
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, apply, scrapes,
-    /// agents, size, failover, updates, deployments, push, backup, ui, memory, sleep, export, datapath.
+    /// agents, size, failover, updates, deployments, push, backup, ui, memory, sleep, export, search, datapath.
     /// Named sections are only printed; without any, all run, and their figures are written into
     /// docs/reference/benchmarks.md and README.md. The sections diagnosis and healthy run only by name.
     sections: Vec<String>,

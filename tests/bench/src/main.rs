@@ -29,6 +29,7 @@ mod raft;
 mod report;
 mod scale;
 mod scrapes;
+mod search;
 mod section;
 mod simulated;
 mod size;
@@ -58,6 +59,7 @@ const SECTIONS: &[Section] = &[
     sleep::SECTION,
     observe::SECTION,
     export::SECTION,
+    search::SECTION,
     probes::SECTION,
     packets::SECTION,
     names::SECTION,
