@@ -53,8 +53,11 @@
           ),
           alert(
             'WarrenProblem', 'warning', '15m',
-            // Nodes, managers, backups and missing containers have alerts of their own.
-            problems('severity="warning", object!~"node|manager", kind!~"backup_.*|service_degraded"'),
+            // Backups, missing containers, and the other problems of nodes and managers have alerts of their own.
+            '%s\n  or %s' % [
+              problems('severity="warning", object!~"node|manager", kind!~"backup_.*|service_degraded"'),
+              problems('severity="warning", kind=~"node_unsteady|manager_behind"'),
+            ],
             'The cluster has a lasting problem',
             problem,
           ),

@@ -66,9 +66,9 @@
           targets(ofAgents, workload).of('max by (%s, path) (%s)' % [std.join(', ', workload), ofAgents('').series('warren_container_disk_usage_ratio')], ['path']),
         ], 'Used share of the file systems that containers have mounted for writing.'),
         bars('Backups', [cluster.count('warren_backups_total', ['result'])]),
-        graph('Age of the last complete backup', 's', [
-          g.highest('time() - (max(warren_backup_last_success_timestamp_seconds{%s}) > 0)' % manager, ['backup'], ofManagers('').zero),
-        ]),
+        g.stat('Last complete backup', 'dateTimeFromNow', [
+          g.now('max(warren_backup_last_success_timestamp_seconds{%s}) * 1000' % manager),
+        ]) { fieldConfig+: { defaults+: { mappings: [{ type: 'value', options: { '0': { text: 'never' } } }] } } },
         graph('Certificates expire in', 's', [
           g.target('bottomk(10, min by (stack, name) (warren_certificate_expiry_timestamp_seconds{%s}) - time())' % (manager + stack), '{{stack}} {{name}}'),
         ]) { fieldConfig+: { defaults+: { noValue: 'No certificates' } } },

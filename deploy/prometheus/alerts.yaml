@@ -36,6 +36,7 @@ groups:
       summary: "The cluster has a lasting problem"
     expr: |
       max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", severity="warning", object!~"node|manager", kind!~"backup_.*|service_degraded"})
+        or max by (kind, object, stack, name) (warren_problem_start_timestamp_seconds{job="warren-manager", severity="warning", kind=~"node_unsteady|manager_behind"})
     for: "15m"
     labels:
       severity: "warning"

@@ -282,14 +282,21 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
     let state = store.clone();
     meters.gauge("warren_node_availability", move |gauge| {
         let Some(view) = led(&state) else { return };
+        // A drained predecessor with the same hostname must not silence the alerts of a node.
+        let mut by_hostname = BTreeMap::new();
         for node in view.nodes() {
-            let availability = match node.availability {
+            let availability = by_hostname.entry(&node.description.hostname).or_insert(node.availability);
+            if *availability == Availability::Drained {
+                *availability = node.availability;
+            }
+        }
+        for (hostname, availability) in by_hostname {
+            let availability = match availability {
                 Availability::Active => "active",
                 Availability::Cordoned => "cordoned",
                 Availability::Drained => "drained",
             };
-            let hostname = KeyValue::new("node", node.description.hostname.clone());
-            gauge.observe(1.0, &[hostname, KeyValue::new("availability", availability)]);
+            gauge.observe(1.0, &[KeyValue::new("node", hostname.clone()), KeyValue::new("availability", availability)]);
         }
     });
     let (state, health) = (store.clone(), liveness.clone());

@@ -9,7 +9,8 @@ use warren_telemetry::Meters;
 
 use crate::state::stack_named;
 
-/// The most problems that have a series of their own. The loss of a large node can make thousands.
+/// The most problems of one kind that have a series of their own. The loss of a large node can make thousands, which
+/// must not displace those of other kinds.
 const MAX_LISTED: usize = 100;
 
 /// Registers them. `latest` returns the list, which has the worst first, or `None` on a follower.
@@ -32,11 +33,18 @@ pub(crate) fn register(
 
     meters.gauge("warren_problem_start_timestamp_seconds", move |gauge| {
         let Some(list) = latest() else { return };
-        for problem in list.problems.iter().filter(|problem| problem.severity() > Severity::Info).take(MAX_LISTED) {
+        let mut listed = BTreeMap::<&str, usize>::new();
+        for problem in list.problems.iter().filter(|problem| problem.severity() > Severity::Info) {
+            let of_its_kind = listed.entry(&problem.kind).or_default();
+            *of_its_kind += 1;
+            if *of_its_kind > MAX_LISTED {
+                continue;
+            }
             let labels = [
                 KeyValue::new("severity", problem.severity().word()),
                 KeyValue::new("kind", problem.kind.clone()),
                 KeyValue::new("object", problem.object_kind.clone()),
+                // The exporter splits this into `stack` and `name`.
                 KeyValue::new("name", stack_named(&problem.stack).qualify(&problem.name)),
             ];
             gauge.observe(problem.since.unwrap_or_default().seconds as f64, &labels);

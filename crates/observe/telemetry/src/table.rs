@@ -122,7 +122,7 @@ metrics! {
     warren_node_condition Gauge Manager "" ["node" "condition"] &[]; "1 while the node has this condition: see `warren node inspect`"
     warren_node_availability Gauge Manager "" ["node" "availability"] &[]; "Always 1; the label is what operators have set: active, cordoned or drained"
     warren_problems Gauge Manager "{problem}" ["severity" "kind"] &[]; "Current problems, as `warren problems` lists them"
-    warren_problem_start_timestamp_seconds Gauge Manager "s" ["severity" "kind" "object" "stack" "name"] &[]; "Unix time at which the leader first saw a problem, for the worst 100 that are critical or warnings; object is the kind of what it is about, like service or node"
+    warren_problem_start_timestamp_seconds Gauge Manager "s" ["severity" "kind" "object" "stack" "name"] &[]; "Unix time at which the leader first saw a problem, for critical ones and warnings, at most 100 of each kind; object is the kind of what it is about, like service or node"
     warren_notifications_total Counter Manager "{message}" ["notifier" "result"] &[]; "Attempts to send a message to a notifier, by result: success or failure"
     warren_backups_total Counter Manager "{backup}" ["result"] &[]; "Backups that have ended, by result: success, partial or failure"
     warren_backup_last_success_timestamp_seconds Gauge Manager "s" [] &[]; "Unix time at which the last complete backup of the cluster ended; 0 if there is none"
