@@ -104,10 +104,13 @@ impl RecentChanges<'_> {
         Some(match scale {
             Some((old, new)) => {
                 let change = made(update, &format!("{name} was scaled to {new}"));
+                let latest = self.state.events().rev().map(|event| &**event).find(is_update);
                 match old.parse() {
-                    Ok(replicas) => undone_by(change, service, Some(replicas)),
-                    // It was a global service.
-                    Err(_) => change,
+                    Ok(replicas) if latest.is_some_and(|latest| latest.revision == update.revision) => {
+                        undone_by(change, service, Some(replicas))
+                    }
+                    // It was a global service, or the undo would also undo what somebody has done since.
+                    Ok(_) | Err(_) => change,
                 }
             }
             None => made(update, &format!("{name} was changed ({})", update.message)),

@@ -17,6 +17,11 @@ fn db(replicas: u32) -> Service {
 
 /// Returns what has preceded an onset at `db`, some seconds after these changes. Its node `n` is silent meanwhile.
 fn told(seconds: u64, changes: impl IntoIterator<Item = Change>) -> Vec<String> {
+    told_despite(seconds, changes, None)
+}
+
+/// The same, with a change a minute after the onset.
+fn told_despite(seconds: u64, changes: impl IntoIterator<Item = Change>, later: Option<Change>) -> Vec<String> {
     let mut state = founded();
     let create = Change::CreateContainer(Box::new(container("db", &db(1), 1, 1)));
     let assign = Change::Assign { id: "db".into(), node: "n".into(), at: Timestamp(1) };
@@ -26,6 +31,13 @@ fn told(seconds: u64, changes: impl IntoIterator<Item = Change>) -> Vec<String> 
     let origin = Some(Origin { actor: Actor { id: "ada".to_owned(), ..Actor::default() }, at: THEN });
     let transaction = Transaction { origin, changes: Vec::from_iter(changes), ..Transaction::default() };
     state.apply(state.revision() + 1, &transaction).unwrap();
+
+    if let Some(later) = later {
+        let origin = Some(Origin { actor: Actor::default(), at: THEN.after(Duration::from_secs(seconds + 60)) });
+        state
+            .apply(state.revision() + 1, &Transaction { origin, changes: vec![later], ..Transaction::default() })
+            .unwrap();
+    }
 
     let silence = Duration::from_secs(seconds);
     let heartbeats = Uniform { health: if seconds > 10 { Health::Down } else { Health::Ready }, silence };
@@ -67,4 +79,9 @@ fn what_has_ended_an_incident_is_not_offered_for_undo() {
     std::sync::Arc::make_mut(&mut release.spec.container).image = "db:2".to_owned();
     let still_deploying = told(1, [put(release), incident]);
     assert_eq!(still_deploying, ["db was updated to revision 2 by ada", "warren service rollback db"]);
+}
+
+#[test]
+fn a_scaling_is_not_offered_for_undo_after_another() {
+    assert_eq!(told_despite(1, [put(db(0))], Some(put(db(10)))), ["db was scaled to 0 by ada"]);
 }
