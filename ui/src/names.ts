@@ -28,6 +28,11 @@ export function resolve(own: string, reference: string): Place {
   return { stack: stack === "default" ? "" : stack, name: slash > 0 ? reference.slice(slash + 1) : reference };
 }
 
+/** Returns the qualified name. */
+export function idOf({ stack, name }: Place): string {
+  return qualified(stack, name);
+}
+
 /** A node whose agent has never connected has only an id. */
 export function nodeName(node: Node): string {
   return node.description?.hostname || shortId(node.id);

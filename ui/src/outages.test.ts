@@ -55,3 +55,8 @@ test("a problem that no request shows is no outage, even with a cause", () => {
   const outages = outagesOf({ objectKind: "service", kind: "cpu_throttling", name: "web", cause: { chain: ["web"] } });
   assert.deepEqual([outages.all, outages.summary], [[], ""]);
 });
+
+test("failures that are usual are no outage, and only a warning in lists", () => {
+  const outages = outagesOf({ ...FAILING, severity: Severity.WARNING, name: "web", cause: { chain: ["web"] } });
+  assert.deepEqual([outages.all, outages.stateOfService(ready("", "web"))], [[], { label: "failing", tone: "warn" }]);
+});

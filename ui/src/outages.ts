@@ -9,7 +9,7 @@ import { CauseKind, type RootCause } from "#proto/findings";
 import type { Problem } from "#proto/problem";
 import type { Service } from "#proto/service";
 import { severityTone } from "./faults";
-import { nameOf, qualified, resolve, type Place } from "./names";
+import { idOf, nameOf, resolve, type Place } from "./names";
 import { containerState, hasEnded, rank, serviceState, type State } from "./status";
 
 export interface Outage {
@@ -26,17 +26,24 @@ export interface Outage {
   incident: string;
 }
 
-const idOf = ({ stack, name }: Place) => qualified(stack, name);
-
 /** Whether clients or dependent services suffer from a problem. Others, like a slow start, may have a cause too. */
-function isOfOutage({ kind, incident }: Problem): boolean {
-  return kind === "requests_failing" || incident !== "";
+function isOfOutage(problem: Problem): boolean {
+  return (problem.kind === "requests_failing" && !isUsual(problem)) || problem.incident !== "";
+}
+
+/** Whether it has no onset, and is not critical: some requests have always failed. */
+function isUsual({ cause, severity }: Problem): boolean {
+  return cause !== undefined && cause.since === undefined && severity < Severity.CRITICAL;
 }
 
 /** How the requests of a problem's service do. `undefined` if the problem is about something else. */
-function requestState({ kind, cause }: Problem): State | undefined {
+function requestState(problem: Problem): State | undefined {
+  const { kind, cause } = problem;
   if (kind === "requests_failing") {
-    return { label: cause?.kind === CauseKind.REJECTIONS ? "rejecting" : "failing", tone: "bad" };
+    return {
+      label: cause?.kind === CauseKind.REJECTIONS ? "rejecting" : "failing",
+      tone: isUsual(problem) ? "warn" : "bad",
+    };
   }
   if (kind !== "incident") return undefined;
   return { label: cause?.meanSeconds === undefined ? "impaired" : "slow", tone: "warn" };

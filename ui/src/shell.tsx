@@ -49,6 +49,11 @@ export function Shell(): VNode {
               {error.cause instanceof TypeError ? "warren ui does not answer. Is it still running?" : error.rawMessage}
             </Notice>
           )}
+          {problems.error && !error && (
+            <Notice tone="warn">
+              Could not check for problems, so states may be wrong: {problems.error.rawMessage}
+            </Notice>
+          )}
           {error && !isTransient(error) ? <Notice tone="bad">{error.rawMessage}</Notice> : content}
         </Frame>
       </ProblemsContext.Provider>

@@ -83,9 +83,9 @@ scenario("outages", () => {
     await main.getByRole("link", { name: "Incident", exact: true }).click();
     await shows(deployer.getByRole("heading", { level: 1 }), /^front fails .*store/);
     await shows(card(deployer, "Cause"), "Undo: roll store back", /\d× ERROR request \d+: no such table/);
-    const quoted = async () => Number(/(\d+)× ERROR request \d+: no such table/.exec(await main.innerText())?.[1]);
+    const quoted = async () => Number(/(\d+)×\s+ERROR request \d+: no such table/.exec(await main.innerText())?.[1]);
     // More than the 20 s in which a record settles can bring.
-    await eventually(async () => assert((await quoted()) > 200));
+    await eventually(async () => assert((await quoted()) > 200, "the count stands still"));
     await main.getByRole("link", { name: "Its log at the onset" }).click();
     await shows(main, "Ended", /store-1 node-0 ERROR request 1: no such table/);
   });

@@ -12,7 +12,7 @@ const URL = `http://${cluster.machines[0].address}/`;
 const HANDLER = `#!/bin/sh
 echo >>/tmp/requests
 [ "$STATUS" != 500 ] || echo "ERROR request $(wc -l </tmp/requests): no such table" >&2
-[ -z "$PEER" ] || wget -T 2 -qO /dev/null "http://$PEER/" 2>/dev/null || STATUS=502
+[ -z "$PEER" ] || wget -qO /dev/null "http://$PEER/" 2>/dev/null || STATUS=502
 printf "Status: $STATUS X\\r\\nContent-Length: 0\\r\\n\\r\\n"`;
 const SERVER =
   'mkdir /tmp/cgi-bin; cd /tmp; echo "$HANDLER" >cgi-bin/index.cgi; chmod +x cgi-bin/index.cgi; exec httpd -f';

@@ -5,7 +5,7 @@ import { api } from "../api";
 import type { Mark } from "../charts/timeline";
 import { seconds } from "../format";
 import { useQuery } from "../live";
-import { qualified, resolve } from "../names";
+import { idOf, qualified, resolve } from "../names";
 import { useEvents } from "./events/stream";
 
 const DEPLOYMENTS = ["deployment.started"];
@@ -24,7 +24,8 @@ export function useMarks(stack?: string, service?: string): Mark[] {
       return { time: at ? seconds(at) : 0, text: subject + message };
     });
   const touches = ({ stack: own, cause }: Incident) =>
-    service === undefined || cause?.chain.some((member) => resolve(own, member).name === service);
+    service === undefined ||
+    cause?.chain.some((member) => idOf(resolve(own, member)) === idOf(resolve(stack ?? "", service)));
   const ofIncidents = incidents.filter(touches).map(({ startedAt, cause }): Mark => ({
     time: startedAt ? seconds(startedAt) : 0,
     text: `incident, caused by ${cause?.chain.at(-1) ?? "an unknown service"}`,

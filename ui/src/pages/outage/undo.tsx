@@ -18,7 +18,8 @@ export function Undo({ change }: { change: PrecedingChange }): VNode {
   const { serviceUndo, node, undo } = change;
   const mayDeploy = useMayDeploy(serviceUndo?.stack ?? "");
   const isAdmin = useIsAdmin();
-  if (serviceUndo && mayDeploy) return <OfService undo={serviceUndo} />;
+  // To stop a service mends no outage, so that gets no button.
+  if (serviceUndo && serviceUndo.replicas !== 0 && mayDeploy) return <OfService undo={serviceUndo} />;
   if (node && undo && isAdmin) return <OfDrain hostname={node} />;
   return <>{undoCommand(change)}</>;
 }

@@ -6,7 +6,7 @@ import { useContext, useState } from "preact/hooks";
 import type { Node } from "#proto/node";
 import { Card } from "../../components/layout";
 import { Prose } from "../../components/prose";
-import { Notice, Status } from "../../components/states";
+import { Status } from "../../components/states";
 import { count } from "../../format";
 import { ProblemsContext } from "../../problems";
 import { OutageCards } from "../outage/cards";
@@ -28,7 +28,6 @@ export function Attention({ nodes = [] }: { nodes?: Node[] }): VNode {
       actions={data?.incomplete && <span class="muted small">Not all members have been heard from yet</span>}
       flush
     >
-      {error && <Notice tone="warn">Could not check for problems: {error.rawMessage}</Notice>}
       <ul class="concerns" aria-busy={isLoading}>
         {concernsOf(others, nodes).map((group) => (
           <Group key={group.id} {...group} />
@@ -44,7 +43,7 @@ export function Attention({ nodes = [] }: { nodes?: Node[] }): VNode {
   return (
     <>
       <OutageCards outages={outages.all} />
-      {(outages.all.length === 0 || total > 0 || error) && list}
+      {(outages.all.length === 0 || total > 0 || data?.incomplete) && list}
     </>
   );
 }

@@ -9,7 +9,7 @@ import { api } from "../../api";
 import { Notice } from "../../components/states";
 import { bytes } from "../../format";
 import { useParameter } from "../../router";
-import { logFile, MAX_DOWNLOAD, selectionOf, type LogSelection, type LogSource } from "./log-selection";
+import { logFile, MAX_DOWNLOAD, selectionOf, selector, type LogSelection, type LogSource } from "./log-selection";
 
 /** Returns the selection in the page's address. */
 export function useLogSelection(): LogSelection {
@@ -81,9 +81,11 @@ function useDownload(source: LogSource, selection: LogSelection) {
     setWarning("");
     const responses: StreamLogsResponse[] = [];
     const controller = new AbortController();
+    const isSelected = selector(selection);
     let size = 0;
     try {
       for await (const response of api.logs.streamLogs({ ...source, ...selection }, { signal: controller.signal })) {
+        if (!isSelected(response)) continue;
         responses.push(response);
         size += response.line?.text.length ?? 0;
         if (size < MAX_DOWNLOAD.bytes && responses.length < MAX_DOWNLOAD.lines) continue;

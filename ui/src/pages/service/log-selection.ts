@@ -34,6 +34,21 @@ export function selectionOf({ grep, since, until }: { grep: string; since: strin
   return { search: grep ? { text: grep, ignoreCase: true } : undefined, since: time(since), until: time(until) };
 }
 
+export function isNarrowed({ search, since, until }: LogSelection): boolean {
+  return [search, since, until].some(Boolean);
+}
+
+/** Returns a test for the lines of a selection. Managers and nodes of earlier releases send the others too. */
+export function selector({ search, until }: LogSelection): (response: StreamLogsResponse) => boolean {
+  // With the flag `u`, cases are folded as on the nodes.
+  const pattern =
+    search && new RegExp(search.text.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&"), search.ignoreCase ? "iu" : "u");
+  const decoder = new TextDecoder();
+  return ({ line }) =>
+    (!until || !line?.time || line.time.seconds < until.seconds) &&
+    (!pattern || pattern.test(decoder.decode(line?.text)));
+}
+
 /** Returns the parts of a file with these lines, oldest first, each after its time and its container. */
 export function logFile(responses: readonly StreamLogsResponse[]): BlobPart[] {
   const timeOf = (line?: LogLine) => (line?.time ? seconds(line.time) : 0);

@@ -13,7 +13,7 @@ import { useParameter } from "../../router";
 import { useBatches } from "./batches";
 import { CAPACITY, LogBuffer, plainText, type Line } from "./log-buffer";
 import { SearchForm, useLogSelection } from "./log-search";
-import type { LogSelection, LogSource } from "./log-selection";
+import { isNarrowed, selector, type LogSelection, type LogSource } from "./log-selection";
 import "./logs.css";
 
 /** Number of lines that are drawn, and that each "Show earlier lines" adds. */
@@ -52,14 +52,21 @@ function useLogStream({ source, selection, replicas = 1 }: FollowerProps, buffer
   const follow = selection.until === undefined;
   async function* open(options: CallOptions) {
     if (hasEnded) return;
-    const range = buffer.resume(Math.ceil(CAPACITY / Math.max(replicas, 10)));
+    // What was searched for may all be in one container.
+    const range = buffer.resume(isNarrowed(selection) ? CAPACITY : Math.ceil(CAPACITY / Math.max(replicas, 10)));
+    const isSelected = selector(selection);
     let received = 0;
-    for await (const response of api.logs.streamLogs({ ...source, ...selection, follow, ...range }, options)) {
-      yield response;
-      // In a flood the next line is always there, and the page would never get to handle input.
-      if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
+    try {
+      for await (const response of api.logs.streamLogs({ ...source, ...selection, follow, ...range }, options)) {
+        if (isSelected(response)) yield response;
+        // In a flood the next line is always there, and the page would never get to handle input.
+        if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
+      }
+      setEnded(source.container !== undefined && !options.signal?.aborted);
+    } finally {
+      // Also after an error: while one node is down, the others would search again every second.
+      if (!follow && !options.signal?.aborted) setEnded(true);
     }
-    setEnded((source.container !== undefined || !follow) && !options.signal?.aborted);
   }
   const error = useStream(
     open,
@@ -139,11 +146,7 @@ function Follower(props: FollowerProps): VNode {
             <Row key={line.key} line={line} />
           ))}
           {lines.length === 0 && (
-            <Empty
-              title={
-                filter.text || replica || Object.values(props.selection).some(Boolean) ? "No line matches" : "No output"
-              }
-            >
+            <Empty title={filter.text || replica || isNarrowed(props.selection) ? "No line matches" : "No output"}>
               What containers write to stdout and stderr appears here as it is written.
             </Empty>
           )}
