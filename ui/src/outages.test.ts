@@ -60,3 +60,9 @@ test("failures that are usual are no outage, and only a warning in lists", () =>
   const outages = outagesOf({ ...FAILING, severity: Severity.WARNING, name: "web", cause: { chain: ["web"] } });
   assert.deepEqual([outages.all, outages.stateOfService(ready("", "web"))], [[], { label: "failing", tone: "warn" }]);
 });
+
+test("a client's finding with the same cause is on the card, and not told again", () => {
+  const web = { ...FAILING, stack: "shop", name: "web", cause: { chain: ["web", "db"] } };
+  const [outage] = outagesOf(web, { ...web, kind: "connect_failures", severity: Severity.WARNING }).all;
+  assert.equal(outage?.problems.at(-1)?.kind, "connect_failures");
+});

@@ -76,7 +76,11 @@ export class Outages {
       for (const other of problem.cause.others) this.#add(problem.stack, other);
     }
     for (const problem of ofServices) {
-      const own = this.#byCulprit.get(idOf(problem))?.problems;
+      // A finding like `connect_failures` has the cause of its service, and would tell the outage again.
+      const culprit = problem.cause?.chain.at(-1);
+      const place =
+        culprit === undefined || this.#byCulprit.has(idOf(problem)) ? problem : resolve(problem.stack, culprit);
+      const own = this.#byCulprit.get(idOf(place))?.problems;
       if (own && !own.includes(problem)) own.push(problem);
     }
     this.all = [...this.#byCulprit.values()];
@@ -155,5 +159,6 @@ export class Outages {
 }
 
 export function outageTone({ cause, problems }: Outage): State["tone"] {
-  return severityTone(Math.max(Severity.WARNING, cause.severity, ...problems.map(({ severity }) => severity)));
+  const isCritical = [cause, ...problems].some(({ severity }) => severity === Severity.CRITICAL);
+  return severityTone(isCritical ? Severity.CRITICAL : Severity.WARNING);
 }

@@ -42,7 +42,7 @@ export function RollbackConfirmation({ stack, to, revisions, ...handlers }: Roll
       subject={stack}
       isReady={preview.data !== undefined}
       outdated={seen === latest ? undefined : "stack"}
-      caution={wasUndone ? `Revision ${target} was rolled back.` : undefined}
+      caution={wasUndone ? `Revision ${String(target)} was rolled back.` : undefined}
       perform={rollBack}
     >
       <Loaded query={preview}>
