@@ -22,7 +22,7 @@ const dialog = deployer.getByRole("dialog");
 
 async function isOnFirstScreen(element: Locator): Promise<void> {
   const box = await element.boundingBox();
-  assert(box && box.y + box.height <= (element.page().viewportSize()?.height ?? 0), `it is at ${box?.y}`);
+  assert(box && box.y + box.height <= (element.page().viewportSize()?.height ?? 0), `it is at ${JSON.stringify(box)}`);
 }
 
 /** Opens the overview, and undoes its one outage with two clicks. */

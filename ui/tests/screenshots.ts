@@ -2,18 +2,17 @@
 
 import assert from "node:assert/strict";
 import { mkdir } from "node:fs/promises";
-import { basename, dirname, join } from "node:path";
+import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { card, NARROW, problems, quit, signIn, visit, WIDE } from "./harness/browser";
-import { execute, logIn } from "./harness/cluster";
+import { logIn } from "./harness/cluster";
 import { allPages } from "./harness/pages";
+import { publish, SETTLE_MS } from "./harness/pictures";
 import { openShop, operateShop, reviseShop } from "./shop/shop";
 
 /** A little more than the charts show, so that they are full. */
 const DEMO_MS = 320_000;
-/** Time for streams to deliver their first lines. */
-const SETTLE_MS = 1000;
 const LOOKS = { light: {}, dark: { colorScheme: "dark" }, narrow: { viewport: NARROW } } as const;
 
 const [directory, best] = process.argv.slice(2);
@@ -25,27 +24,19 @@ await Promise.all([operateShop(25_000), sleep(DEMO_MS)]);
 const operator = await logIn("ada", "--role admin");
 
 const sharp = await signIn(operator, { deviceScaleFactor: 1.5 });
-const originals = join(directory, "docs");
 const images = dirname(best);
 await mkdir(images, { recursive: true });
-
-/** Writes the top of the open page to `path`, compressed for Git. */
-async function publish(path: string, height: number): Promise<void> {
-  const original = join(originals, basename(path));
-  await sharp.screenshot({ path: original, fullPage: true, clip: { x: 0, y: 0, width: WIDE.width, height } });
-  await execute("pngquant", ["--force", "--strip", "--nofs", "--speed", "1", "--output", path, original]);
-}
 
 await visit(sharp, "/stacks/shop");
 await sleep(SETTLE_MS);
 const table = await card(sharp, "Services").boundingBox();
 assert(table);
-await publish(best, table.y - 1);
+await publish(sharp, best, table.y - 1);
 
 await visit(sharp, "/stacks/shop/services/catalog/settings");
-await publish(join(images, "ui-service-settings.png"), WIDE.height);
+await publish(sharp, join(images, "ui-service-settings.png"), WIDE.height);
 await visit(sharp, "/stacks/shop/history");
-await publish(join(images, "ui-stack-history.png"), WIDE.height);
+await publish(sharp, join(images, "ui-stack-history.png"), WIDE.height);
 await sharp.close();
 
 for (const [look, options] of Object.entries(LOOKS)) {

@@ -70,7 +70,7 @@ enum Command {
     Dist(dist::Arguments),
     /// Build the .deb, and install or upgrade it on this machine.
     Install(dist::Arguments),
-    /// Run a demo shop on three nodes for five minutes, and take screenshots of the web UI.
+    /// Run a demo shop on three nodes for five minutes, then break a small site, and take screenshots of the web UI.
     Screenshots(screenshots::Arguments),
     /// Benchmark Warren against its alternatives.
     Bench(bench::Arguments),

@@ -23,15 +23,21 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "this must run as root: it runs containers and loads BPF programs");
     build::tests(Purpose::Features, &END_TO_END)?;
-    let mut demo = Command::new(target().join("debug/warren-scenario"));
-    if let Some(directory) = arguments.serve {
-        demo.args(["3", "serve.ts"]).env("UI_ASSETS", absolute(directory)?);
-    } else {
-        install_missing(&[("pngquant", "pngquant")])?;
-        demo.args(["3", "screenshots.ts"]).arg(absolute(target())?.join("screenshots"));
-        demo.arg(workspace().join("docs/images/ui.png"));
-    }
-    // The demo receives Ctrl-C too, and needs time to remove its cluster.
+    // A scenario receives Ctrl-C too, and needs time to remove its cluster.
     ctrlc::set_handler(|| ()).context("signals cannot be handled")?;
-    step("running the demo", demo.env("PATH", node::path()?))
+    if let Some(directory) = arguments.serve {
+        return step("running the demo", scenario(3, "serve.ts")?.env("UI_ASSETS", absolute(directory)?));
+    }
+
+    install_missing(&[("pngquant", "pngquant")])?;
+    let (all, docs) = (absolute(target())?.join("screenshots"), workspace().join("docs/images"));
+    step("running the demo", scenario(3, "screenshots.ts")?.args([&all, &docs.join("ui.png")]))?;
+    step("breaking a site", scenario(1, "outage-screenshots.ts")?.args([&all, &docs.join("ui-outage.png")]))
+}
+
+/// Returns the command that runs a script of ui/tests on a cluster of its own.
+fn scenario(nodes: u8, script: &str) -> Result<Command> {
+    let mut command = Command::new(target().join("debug/warren-scenario"));
+    command.args([&nodes.to_string(), script]).env("PATH", node::path()?);
+    Ok(command)
 }
