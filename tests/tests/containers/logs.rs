@@ -186,7 +186,11 @@ fn the_nodes_search_logs() {
     let time = stamped.split(' ').next().expect("a time");
     assert_eq!(found(&format!("service logs web --until {time} --tail 1")), [" error 2"]);
 
-    for (options, why) in [(["--until=1m", "--follow"], "--follow"), (["--grep", "a\nb"], "line break")] {
+    for (options, why) in [
+        (["--until=1m", "--follow"], "--follow"),
+        (["--grep", "a\nb"], "line break"),
+        (["--since=1s", "--until=1h"], "before"),
+    ] {
         let refused = world.warren(&[&["service", "logs", "web"][..], &options].concat());
         assert!(refused.code == 2 && refused.stderr.contains(why), "{}", refused.stderr);
     }

@@ -104,6 +104,11 @@ fn validate(request: &v1::StreamLogsRequest) -> Result<(), Invalid> {
     if request.until.is_some() && request.follow {
         return Err(Invalid::new("until", "cannot be combined with follow"));
     }
+    if let Some((since, until)) = request.since.zip(request.until)
+        && (until.seconds, until.nanos) < (since.seconds, since.nanos)
+    {
+        return Err(Invalid::new("until", "must not be before since"));
+    }
     match request.search.as_ref().map(Search::new) {
         Some(Err(why)) => Err(Invalid::new("search.text", why.to_string())),
         Some(Ok(_)) | None => Ok(()),
