@@ -56,11 +56,20 @@ pub fn window(part: &v1::Incident, now: Timestamp) -> Duration {
 pub fn measure(part: &mut v1::Incident, state: &State, history: &Excerpt<'_>, until: Timestamp) {
     let period = time_of(part.started_at)..part.ended_at.as_ref().map_or(until, Timestamp::from_proto);
     let kind = part.cause.as_ref().map(v1::RootCause::kind).unwrap_or_default();
-    let services = part.services.iter().filter_map(|name| state.service_named(&stack_named(&part.stack), name));
-    let (charts, failed): (Vec<_>, Vec<u64>) = services.map(|service| history.outage(service, &period, kind)).unzip();
+    let stack = stack_named(&part.stack);
+    let outage_of = |name: &String| Some(history.outage(state.service_named(&stack, name)?, &period, kind));
+    let (mut charts, failed): (Vec<_>, Vec<u64>) = part.services.iter().filter_map(outage_of).unzip();
+    let mut failed: u64 = failed.iter().sum();
+
+    // A service may answer 200 although its calls fail. The failures are then those of the culprit.
+    if failed == 0
+        && let Some(cause) = part.cause.as_ref().filter(|cause| cause.mean_seconds.is_none())
+        && let Some((chart, of_culprit @ 1..)) = cause.chain.last().and_then(outage_of)
+    {
+        (charts, failed) = (vec![chart], of_culprit);
+    }
 
     // After the crash of a leader, the record knows of more failures than the history.
-    let failed: u64 = failed.iter().sum();
     if !charts.is_empty() && failed >= part.failed_requests {
         part.failed_requests = failed;
         part.chart = charts.into_iter().next();

@@ -238,3 +238,17 @@ fn an_outage_that_the_ingress_has_missed_has_its_times() {
     assert_eq!(failed, 19);
     assert!(chart.points.iter().any(|point| point.p50.is_some()));
 }
+
+#[test]
+fn an_incident_of_a_service_that_hides_its_failures_counts_those_of_the_culprit() {
+    let mut scene = Scene::new();
+    let labels = [("service", "db"), ("protocol", "redis"), ("result", "failed")];
+    for count in 0..20 {
+        scene.report(&[responses("200", count), counter("warren_container_requests_total", &labels, count)]);
+    }
+    let cause = v1::RootCause { chain: vec!["web".to_owned(), "db".to_owned()], ..Default::default() };
+    let mut part = v1::Incident { services: vec!["web".to_owned()], cause: Some(cause), ..Default::default() };
+    let (state, now) = (scene.state.clone(), Timestamp(scene.now));
+    crate::incidents::measure(&mut part, &state, &scene.read(HOUR), now);
+    assert_eq!(part.failed_requests, 19);
+}
