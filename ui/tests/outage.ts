@@ -93,8 +93,6 @@ scenario("outages", () => {
   test("the whole log is searched on the nodes, and the matches are downloaded", async () => {
     await visit(deployer, "/stacks/site/logs");
     await deployer.getByRole("textbox", { name: "Search the whole log" }).fill("REQUEST 12: NO SUCH");
-    await deployer.keyboard.press("Enter");
-    await shows(main, "1 line");
     const [download] = await Promise.all([
       deployer.waitForEvent("download"),
       main.getByRole("button", { name: "Download" }).click(),
@@ -104,6 +102,8 @@ scenario("outages", () => {
       await readFile(await download.path(), "utf8"),
       /^\S+Z store-1@node-0 \| ERROR request 12: no such table\n$/,
     );
+    await main.getByRole("button", { name: "Search", exact: true }).click();
+    await shows(main, "1 line", "Ended");
     await isAccessible(deployer);
   });
 

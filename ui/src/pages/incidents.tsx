@@ -103,7 +103,7 @@ function Details({ incident }: { incident: Incident }): VNode {
   const outage = useOutages().all.find((ongoing) => ongoing.incident === id);
   const undoOf = ({ message }: PrecedingChange) => {
     const change = outage?.cause.changes.find((current) => current.message === message);
-    return change && <Undo change={change} />;
+    return outage && change && <Undo change={change} culprit={outage.id} />;
   };
   const marks = useMarks(stackName(stack));
   const history = useMemo(() => ({ data: historyOf(chart) }), [chart]);

@@ -43,7 +43,7 @@ function OutageCard({ outage }: { outage: Outage }): VNode {
           {stack && <span class="badge">{stack}</span>} <Prose text={cause.message} />
         </h2>
       </Status>
-      <CauseDetails cause={cause} stack={stack} undoOf={(change) => <Undo change={change} />}>
+      <CauseDetails cause={cause} stack={stack} undoOf={(change) => <Undo change={change} culprit={outage.id} />}>
         {incident && <a href={incidentPath(stack, incident)}>Incident</a>}
       </CauseDetails>
       {facts.map(({ id, message }) => (

@@ -9,22 +9,26 @@ import { useIsAdmin, useMayDeploy } from "../../caller";
 import { undoCommand } from "../../components/cause";
 import { useProposal } from "../../components/proposal";
 import { useQuery } from "../../live";
+import { idOf, resolve } from "../../names";
 import { stackName } from "../../paths";
 import { ActivateConfirmation } from "../node/availability";
 import type { Action } from "../service/actions";
 import { ServiceConfirmation } from "../service/confirmation";
 
-export function Undo({ change }: { change: PrecedingChange }): VNode {
+/** `culprit` is the qualified name of the outage's. */
+export function Undo({ change, culprit }: { change: PrecedingChange; culprit: string }): VNode {
   const { serviceUndo, node, undo } = change;
   const mayDeploy = useMayDeploy(serviceUndo?.stack ?? "");
   const isAdmin = useIsAdmin();
   // To stop a service mends no outage, so that gets no button.
-  if (serviceUndo && serviceUndo.replicas !== 0 && mayDeploy) return <OfService undo={serviceUndo} />;
+  if (serviceUndo && serviceUndo.replicas !== 0 && mayDeploy)
+    return <OfService undo={serviceUndo} isCulprit={idOf(resolve(serviceUndo.stack, serviceUndo.name)) === culprit} />;
   if (node && undo && isAdmin) return <OfDrain hostname={node} />;
   return <>{undoCommand(change)}</>;
 }
 
-function OfService({ undo: { stack, name, replicas, revision } }: { undo: ServiceUndo }): VNode {
+function OfService({ undo, isCulprit }: { undo: ServiceUndo; isCulprit: boolean }): VNode {
+  const { stack, name, replicas, revision } = undo;
   const service = useQuery(api.services.getService, { service: `${stackName(stack)}/${name}` }).data?.service;
   const { proposed, propose, handlers, warnings } = useProposal<Action>();
   const action: Action = replicas === undefined ? { kind: "rollback" } : { kind: "scale", replicas: String(replicas) };
@@ -33,9 +37,12 @@ function OfService({ undo: { stack, name, replicas, revision } }: { undo: Servic
   return (
     <>
       {service && !isUndone && (
-        <button class="primary" onClick={() => propose(action)}>
+        <button class={isCulprit ? "primary" : undefined} onClick={() => propose(action)}>
           Undo: {replicas === undefined ? `roll ${name} back` : `scale ${name} to ${replicas}`}
         </button>
+      )}
+      {service && !isUndone && !isCulprit && (
+        <span class="muted">{name} is not the culprit, so this may not help.</span>
       )}
       {service && isUndone && <span class="muted">It has been changed since.</span>}
       {warnings}

@@ -75,7 +75,7 @@ function NodeCard({ node, usage, containers, jobs }: NodeCardProps): VNode {
     return (
       <a key={id} href={workloadPath(jobs, stack, serviceName, "containers")} title={title} aria-label={title}>
         <Status tone={tone}>
-          {containerName(container)} {tone === "bad" && <span class="toned">{label}</span>}
+          {containerName(container)} {(tone === "bad" || tone === "warn") && <span class="toned">{label}</span>}
         </Status>
       </a>
     );

@@ -63,6 +63,11 @@ class Latest {
   }
 }
 
+/** Returns the name of the replica that has written a line. */
+export function replicaOf({ serviceName, slot, hostname }: StreamLogsResponse): string {
+  return slot === 0 ? `${serviceName}@${hostname}` : replicaName({ serviceName, slot });
+}
+
 export class LogBuffer {
   readonly #cursors = new Map<string, Cursor>();
   readonly #all = new Latest();
@@ -76,6 +81,11 @@ export class LogBuffer {
   /** Returns a copy of the lines that match the filter, oldest first. */
   lines(): Line[] {
     return [...this.#matching.sorted()];
+  }
+
+  /** Whether it may have dropped lines. */
+  isFull(): boolean {
+    return this.#all.sorted().length === CAPACITY;
   }
 
   setFilter(matches: (line: Line) => boolean): void {
@@ -99,7 +109,8 @@ export class LogBuffer {
     return { tail: CAPACITY, since: { seconds: oldest / NANOS, nanos: Number(oldest % NANOS) } };
   }
 
-  add({ containerId, serviceName, slot, hostname, line: part }: StreamLogsResponse): void {
+  add(response: StreamLogsResponse): void {
+    const { containerId, hostname, line: part } = response;
     if (part?.time === undefined) return;
     const source = `${containerId}/${part.stream}`;
     const cursor = this.#cursors.get(source) ?? new Cursor();
@@ -119,7 +130,7 @@ export class LogBuffer {
       key: cursor.draft?.key ?? this.#nextKey++,
       time,
       containerId,
-      replica: slot === 0 ? `${serviceName}@${hostname}` : replicaName({ serviceName, slot }),
+      replica: replicaOf(response),
       node: hostname,
       stderr: part.stream === LogStream.STDERR,
       spans: parseAnsi(text),

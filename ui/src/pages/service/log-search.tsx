@@ -9,6 +9,7 @@ import { api } from "../../api";
 import { Notice } from "../../components/states";
 import { bytes } from "../../format";
 import { useParameter } from "../../router";
+import { replicaOf } from "./log-buffer";
 import { logFile, MAX_DOWNLOAD, selectionOf, selector, type LogSelection, type LogSource } from "./log-selection";
 
 /** Returns the selection in the page's address. */
@@ -17,20 +18,27 @@ export function useLogSelection(): LogSelection {
   return selectionOf({ grep, since, until });
 }
 
-export function SearchForm({ source }: { source: LogSource }): VNode {
+export function SearchForm({ source, onSearch }: { source: LogSource; onSearch: () => void }): VNode {
   const [grep, setGrep] = useParameter("grep");
   const [since, setSince] = useParameter("since");
   const [until, setUntil] = useParameter("until");
-  const download = useDownload(source, useLogSelection());
+  const download = useDownload(source);
 
-  function search(event: Event & { currentTarget: HTMLFormElement }) {
+  /** Also for a download, which has what the fields say, whether or not they were searched for before. */
+  function submit(event: SubmitEvent & { currentTarget: HTMLFormElement }) {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
     const field = (name: string) => form.get(name) as string;
     const time = (name: string) => field(name) && String(new Date(field(name)).getTime() / 1000);
-    setGrep(field("grep"));
-    setSince(time("since"));
-    setUntil(time("until"));
+    const typed = { grep: field("grep"), since: time("since"), until: time("until") };
+    if (event.submitter?.getAttribute("name") === "download") {
+      void download.start(selectionOf(typed));
+      return;
+    }
+    setGrep(typed.grep);
+    setSince(typed.since);
+    setUntil(typed.until);
+    onSearch();
   }
 
   function clear() {
@@ -39,7 +47,7 @@ export function SearchForm({ source }: { source: LogSource }): VNode {
 
   return (
     <>
-      <form class="row logs-head" role="search" onSubmit={search}>
+      <form class="row logs-head" role="search" onSubmit={submit}>
         <input name="grep" defaultValue={grep} aria-label="Search the whole log" placeholder="Search the whole log" />
         <TimeField name="since" label="From" value={since} />
         <TimeField name="until" label="Until" value={until} />
@@ -49,7 +57,7 @@ export function SearchForm({ source }: { source: LogSource }): VNode {
             Clear
           </button>
         )}
-        <button type="button" class="end" aria-disabled={download.isBusy} onClick={() => void download.start()}>
+        <button name="download" class="end" aria-disabled={download.isBusy}>
           {download.isBusy ? "Downloading…" : "Download"}
         </button>
       </form>
@@ -71,11 +79,12 @@ function TimeField({ name, label, value }: { name: string; label: string; value:
   );
 }
 
-function useDownload(source: LogSource, selection: LogSelection) {
+function useDownload(source: LogSource) {
+  const [replica] = useParameter("replica");
   const [isBusy, setBusy] = useState(false);
   const [warning, setWarning] = useState("");
 
-  async function start() {
+  async function start(selection: LogSelection) {
     if (isBusy) return;
     setBusy(true);
     setWarning("");
@@ -85,7 +94,7 @@ function useDownload(source: LogSource, selection: LogSelection) {
     let size = 0;
     try {
       for await (const response of api.logs.streamLogs({ ...source, ...selection }, { signal: controller.signal })) {
-        if (!isSelected(response)) continue;
+        if (!isSelected(response) || (replica !== "" && replicaOf(response) !== replica)) continue;
         responses.push(response);
         size += response.line?.text.length ?? 0;
         if (size < MAX_DOWNLOAD.bytes && responses.length < MAX_DOWNLOAD.lines) continue;

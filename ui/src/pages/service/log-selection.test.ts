@@ -11,6 +11,6 @@ const line = (text: string, seconds: bigint) =>
 
 test("what an earlier release sends beyond a search is dropped, and text stays text", () => {
   const isSelected = selector(selectionOf({ grep: "größe [a-z.]/\\", since: "", until: "10" }));
-  const lines = [line("x GRÖßE [A-Z.]/\\", 9n), line("größe [a-z.]/\\", 10n), line("größe a/\\", 9n)];
+  const lines = [line("x \x1b[31mGRÖßE\x1b[0m [A-Z.]/\\", 9n), line("größe [a-z.]/\\", 10n), line("größe a/\\", 9n)];
   assert.deepEqual(lines.map(isSelected), [true, false, false]);
 });

@@ -9,6 +9,9 @@ import { containerName } from "../../names";
 /** A download is held in the browser's memory until it is sorted. */
 export const MAX_DOWNLOAD = { bytes: 64 << 20, lines: 300_000 };
 
+// eslint-disable-next-line no-control-regex -- they begin with ESC
+const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
+
 /** One of them is required. Each is an id or a qualified name. */
 export interface LogSource {
   stack?: string;
@@ -44,9 +47,9 @@ export function selector({ search, until }: LogSelection): (response: StreamLogs
   const pattern =
     search && new RegExp(search.text.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&"), search.ignoreCase ? "iu" : "u");
   const decoder = new TextDecoder();
+  const matches = (text: string) => !pattern || pattern.test(text) || pattern.test(text.replace(COLOUR_CODES, ""));
   return ({ line }) =>
-    (!until || !line?.time || line.time.seconds < until.seconds) &&
-    (!pattern || pattern.test(decoder.decode(line?.text)));
+    (!until || !line?.time || line.time.seconds < until.seconds) && matches(decoder.decode(line?.text));
 }
 
 /** Returns the parts of a file with these lines, oldest first, each after its time and its container. */

@@ -32,10 +32,11 @@ export function LogView({ replicas, ...source }: LogViewProps): VNode {
   const selection = useLogSelection();
   const { search, since, until } = selection;
   const key = JSON.stringify([source, search?.text, String(since?.seconds), String(until?.seconds)]);
+  const [searches, setSearches] = useState(0);
   return (
     <div class="card logs" key={key}>
-      <SearchForm source={source} />
-      <Follower {...{ source, selection, replicas }} />
+      <SearchForm source={source} onSearch={() => setSearches(searches + 1)} />
+      <Follower key={searches} {...{ source, selection, replicas }} />
     </div>
   );
 }
@@ -49,15 +50,17 @@ interface FollowerProps {
 /** Streams into `buffer`, and calls `changed` for each line. */
 function useLogStream({ source, selection, replicas = 1 }: FollowerProps, buffer: LogBuffer, changed: () => void) {
   const [hasEnded, setEnded] = useState(false);
-  const follow = selection.until === undefined;
+  // A search that followed would not report the nodes that it could not read.
+  const follow = selection.until === undefined && selection.search === undefined;
   async function* open(options: CallOptions) {
     if (hasEnded) return;
     // What was searched for may all be in one container.
     const range = buffer.resume(isNarrowed(selection) ? CAPACITY : Math.ceil(CAPACITY / Math.max(replicas, 10)));
+    const past = follow ? range : { ...range, since: selection.since };
     const isSelected = selector(selection);
     let received = 0;
     try {
-      for await (const response of api.logs.streamLogs({ ...source, ...selection, follow, ...range }, options)) {
+      for await (const response of api.logs.streamLogs({ ...source, ...selection, follow, ...past }, options)) {
         if (isSelected(response)) yield response;
         // In a flood the next line is always there, and the page would never get to handle input.
         if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
@@ -115,6 +118,7 @@ function Follower(props: FollowerProps): VNode {
           <span class="muted small">
             {live.length === CAPACITY && "latest "}
             {count(live.length, "line")}
+            {live.length < CAPACITY && buffer.isFull() && ` of the latest ${count(CAPACITY)}`}
           </span>
           <span role="status">
             {error ? (
@@ -147,7 +151,8 @@ function Follower(props: FollowerProps): VNode {
           ))}
           {lines.length === 0 && (
             <Empty title={filter.text || replica || isNarrowed(props.selection) ? "No line matches" : "No output"}>
-              What containers write to stdout and stderr appears here as it is written.
+              {error && "Some logs could not be read."}
+              {!error && !hasEnded && "What containers write to stdout and stderr appears here as it is written."}
             </Empty>
           )}
         </div>
