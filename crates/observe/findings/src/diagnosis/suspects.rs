@@ -203,8 +203,9 @@ impl<'a> Edge<'a> {
     /// Whether its peer refuses all connections although it is well. Then that listens, but not where the client connects.
     pub(super) fn has_wrong_port(self, view: View<'a>, harm: Harm) -> bool {
         let is_refused = self.measure == Measure::Connects && self.track.failure == REFUSED;
-        let is_total =
-            |outage: Departure| outage.lasts(LASTING) && !self.track.since(outage.onset + STEP).has_success();
+        // The wait is for a peer that restarts. After a deployment of the client, a wrong port is far more likely.
+        let wait = if self.fails_since_deployment(view) { LASTING / 2 } else { LASTING };
+        let is_total = |outage: Departure| outage.lasts(wait) && !self.track.since(outage.onset + STEP).has_success();
         is_refused && self.outage(view).is_some_and(is_total) && self.is_peer_well(view, harm)
     }
 
