@@ -12,7 +12,7 @@ use warren_proto::v1;
 #[derive(Debug, Default)]
 struct Entries {
     statuses: BTreeMap<String, v1::ContainerStatus>,
-    owners: BTreeMap<String, Owner>,
+    owners: BTreeMap<String, Replica>,
     unsent: BTreeSet<String>,
     /// Notifies the task that watches a container's readiness.
     hints: BTreeMap<String, Arc<Notify>>,
@@ -28,9 +28,9 @@ struct Entries {
     held: BTreeMap<String, CancellationToken>,
 }
 
-/// What a container belongs to, as in [`RunningContainer`].
+/// The replica that a container runs, as in [`RunningContainer`].
 #[derive(Clone, Debug, Default)]
-struct Owner {
+struct Replica {
     service: String,
     metric_name: String,
     slot: u32,
@@ -72,7 +72,7 @@ impl Board {
     /// Records the service and slot of a container.
     pub(crate) fn set_owner(&self, assignment: &v1::Assignment) {
         let service = assignment.service_name.clone();
-        let owner = Owner { service, metric_name: metric_name(assignment), slot: assignment.slot };
+        let owner = Replica { service, metric_name: metric_name(assignment), slot: assignment.slot };
         self.entries().owners.insert(assignment.container_id.clone(), owner);
     }
 
@@ -215,7 +215,7 @@ impl Board {
         let entries = self.entries();
         let running = entries.statuses.iter().filter(|(_, status)| status.state() == v1::ContainerState::Running);
         let running = running.filter(|(id, _)| !entries.suspended.contains(*id)).map(|(id, status)| {
-            let Owner { service, metric_name, slot } = entries.owners.get(id).cloned().unwrap_or_default();
+            let Replica { service, metric_name, slot } = entries.owners.get(id).cloned().unwrap_or_default();
             RunningContainer { id: id.clone(), pid: status.pid, service, metric_name, slot }
         });
         running.collect()
