@@ -150,7 +150,11 @@ fn assert_prints_what_the_release_did(released_schema: u32, further_commands: &[
             ["backup ls", "notifier ls", "secret ls", "stack history shop", "volume ls"].iter().chain(further_commands)
         {
             let before = json(released(&format!("printed/{}.json", command.replace(' ', "-"))));
-            let now = json(manager.warren_line(&format!("--stack shop {command} --format json")).succeeded());
+            let mut now = json(manager.warren_line(&format!("--stack shop {command} --format json")).succeeded());
+            if let ("backup ls", Value::Array(backups), Value::Array(stored)) = (*command, &mut now, &before) {
+                // The stored schedule has come due since, so the manager has begun a backup after those.
+                backups.truncate(stored.len());
+            }
             assert!(extends(&now, &before), "{command} prints {now:#}\ninstead of {before:#}");
         }
         create_without_waiting(&manager, service, 0, &[]);
