@@ -100,7 +100,7 @@ scenario("outages", () => {
     assert.equal(download.suggestedFilename(), "site.log");
     assert.match(
       await readFile(await download.path(), "utf8"),
-      /^\S+Z store-1@node-0 \| ERROR request 12: no such table\n$/,
+      /^\S+Z store-1 node-0 \| ERROR request 12: no such table\n$/,
     );
     await main.getByRole("button", { name: "Search", exact: true }).click();
     await shows(main, "1 line", "Ended");

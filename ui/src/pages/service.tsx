@@ -136,7 +136,7 @@ function Tab({ service, stack, name, tab, propose }: Address & { service: Servic
           {deployment && deploymentState(deployment, Date.now()) && (
             <DeploymentCard service={service} deployment={deployment} propose={propose} />
           )}
-          <Diagnosis service={service} hasOutage={outages.length > 0} />
+          <Diagnosis service={service} />
           <Signals stack={stack} name={name} />
         </>
       );

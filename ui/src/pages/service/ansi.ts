@@ -21,6 +21,10 @@ const ESCAPE = /\x1b(?:\[([0-?]*)[ -/]*([@-~]?)|[\]PX^_][^\x07\x1b]*\x07?|[ -/]*
 const UNPRINTABLE = /[\x00-\x08\x0a-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g;
 /* eslint-enable no-control-regex */
 
+export function withoutEscapes(line: string): string {
+  return line.replace(ESCAPE, "");
+}
+
 /** Splits a line into spans. Of a line that redraws itself, as progress bars do, the last state is kept. */
 export function parseAnsi(line: string): Span[] {
   const spans: Span[] = [];

@@ -12,6 +12,7 @@ import { Ago } from "../../components/time";
 import { count } from "../../format";
 import { useNow, useQuery } from "../../live";
 import { incidentPath, servicePath } from "../../paths";
+import { useOutages } from "../../problems";
 import { containerState } from "../../status";
 import { FindingList, findingsHint, usePastToggle } from "./findings";
 import { lastOutput, listContainers } from "./queries";
@@ -30,8 +31,9 @@ const ABOUT_REQUESTS = [
   FindingKind.SLOW_PEER,
 ];
 
-/** `hasOutage` says that the page has the card of an outage, which tells the cause. */
-export function Diagnosis({ service, hasOutage }: { service: Service; hasOutage: boolean }): VNode {
+export function Diagnosis({ service }: { service: Service }): VNode {
+  // Then the page has the card of the outage, which tells the cause.
+  const hasOutage = useOutages().touching(service.stack, service.spec?.name).length > 0;
   const report = useQuery(
     api.stats.getFindings,
     { service: service.id, allKinds: true, withLogLines: true },

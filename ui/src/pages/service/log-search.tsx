@@ -10,7 +10,7 @@ import { Notice } from "../../components/states";
 import { bytes } from "../../format";
 import { useParameter } from "../../router";
 import { replicaOf } from "./log-buffer";
-import { logFile, MAX_DOWNLOAD, selectionOf, selector, type LogSelection, type LogSource } from "./log-selection";
+import { logFile, MAX_DOWNLOAD, selected, selectionOf, type LogSelection, type LogSource } from "./log-selection";
 
 /** Returns the selection in the page's address. */
 export function useLogSelection(): LogSelection {
@@ -90,11 +90,11 @@ function useDownload(source: LogSource) {
     setWarning("");
     const responses: StreamLogsResponse[] = [];
     const controller = new AbortController();
-    const isSelected = selector(selection);
     let size = 0;
     try {
-      for await (const response of api.logs.streamLogs({ ...source, ...selection }, { signal: controller.signal })) {
-        if (!isSelected(response) || (replica !== "" && replicaOf(response) !== replica)) continue;
+      const stream = api.logs.streamLogs({ ...source, ...selection }, { signal: controller.signal });
+      for await (const response of selected(stream, selection)) {
+        if (replica !== "" && replicaOf(response) !== replica) continue;
         responses.push(response);
         size += response.line?.text.length ?? 0;
         if (size < MAX_DOWNLOAD.bytes && responses.length < MAX_DOWNLOAD.lines) continue;

@@ -4,13 +4,27 @@ import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 
 import { StreamLogsResponseSchema } from "#proto/logs";
-import { selectionOf, selector } from "./log-selection";
+import { logFile, selected, selectionOf } from "./log-selection";
 
 const line = (text: string, seconds: bigint) =>
-  create(StreamLogsResponseSchema, { line: { text: new TextEncoder().encode(text), time: { seconds } } });
+  create(StreamLogsResponseSchema, {
+    serviceName: "web",
+    slot: 2,
+    hostname: "north",
+    line: { text: new TextEncoder().encode(text), time: { seconds } },
+  });
 
-test("what an earlier release sends beyond a search is dropped, and text stays text", () => {
-  const isSelected = selector(selectionOf({ grep: "größe [a-z.]/\\", since: "", until: "10" }));
+test("what an earlier release sends beyond a search is dropped, and text stays text", async () => {
+  const selection = selectionOf({ grep: "größe [a-z.]/\\", since: "", until: "10" });
   const lines = [line("x \x1b[31mGRÖßE\x1b[0m [A-Z.]/\\", 9n), line("größe [a-z.]/\\", 10n), line("größe a/\\", 9n)];
-  assert.deepEqual(lines.map(isSelected), [true, false, false]);
+  const kept = [];
+  for await (const response of selected(lines, selection)) kept.push(response);
+  assert.deepEqual(kept, [lines[0]]);
+});
+
+test("a download is in order, and has no colour codes", () => {
+  assert.deepEqual(logFile([line("\x1b[31mERROR\x1b[0m full", 2n), line("ready", 1n)]), [
+    "1970-01-01T00:00:01.000Z web-2 north | ready\n",
+    "1970-01-01T00:00:02.000Z web-2 north | ERROR full\n",
+  ]);
 });

@@ -4,13 +4,14 @@ import { timestampDate } from "@bufbuild/protobuf/wkt";
 
 import type { LogLine, StreamLogsResponse } from "#proto/logs";
 import { seconds } from "../../format";
-import { containerName } from "../../names";
+import { withoutEscapes } from "./ansi";
+import { replicaOf } from "./log-buffer";
 
 /** A download is held in the browser's memory until it is sorted. */
 export const MAX_DOWNLOAD = { bytes: 64 << 20, lines: 300_000 };
 
-// eslint-disable-next-line no-control-regex -- they begin with ESC
-const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
+/** Number of lines that are read without a break. */
+const BURST = 500;
 
 /** One of them is required. Each is an id or a qualified name. */
 export interface LogSource {
@@ -41,25 +42,39 @@ export function isNarrowed({ search, since, until }: LogSelection): boolean {
   return [search, since, until].some(Boolean);
 }
 
-/** Returns a test for the lines of a selection. Managers and nodes of earlier releases send the others too. */
-export function selector({ search, until }: LogSelection): (response: StreamLogsResponse) => boolean {
+/** Passes on the lines of a selection. Managers and nodes of earlier releases send the others too. */
+export async function* selected(
+  responses: AsyncIterable<StreamLogsResponse> | Iterable<StreamLogsResponse>,
+  selection: LogSelection,
+): AsyncGenerator<StreamLogsResponse> {
+  const isSelected = selector(selection);
+  let received = 0;
+  for await (const response of responses) {
+    if (isSelected(response)) yield response;
+    // In a flood the next line is always there, and the page would never get to handle input.
+    if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
+  }
+}
+
+function selector({ search, until }: LogSelection): (response: StreamLogsResponse) => boolean {
   // With the flag `u`, cases are folded as on the nodes.
   const pattern =
     search && new RegExp(search.text.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&"), search.ignoreCase ? "iu" : "u");
   const decoder = new TextDecoder();
-  const matches = (text: string) => !pattern || pattern.test(text) || pattern.test(text.replace(COLOUR_CODES, ""));
+  const matches = (text: string) => !pattern || pattern.test(text) || pattern.test(withoutEscapes(text));
   return ({ line }) =>
     (!until || !line?.time || line.time.seconds < until.seconds) && matches(decoder.decode(line?.text));
 }
 
-/** Returns the parts of a file with these lines, oldest first, each after its time and its container. */
-export function logFile(responses: readonly StreamLogsResponse[]): BlobPart[] {
+/** Returns the lines of a file, oldest first. Each has its time, its replica and its node, and no colour codes. */
+export function logFile(responses: readonly StreamLogsResponse[]): string[] {
   const timeOf = (line?: LogLine) => (line?.time ? seconds(line.time) : 0);
+  const decoder = new TextDecoder();
   return responses
     .toSorted((a, b) => timeOf(a.line) - timeOf(b.line))
-    .flatMap((response) => {
-      const { time, text = new Uint8Array() } = response.line ?? {};
-      const prefix = `${time ? timestampDate(time).toISOString() : ""} ${containerName(response)}@${response.hostname}`;
-      return [`${prefix} | `, text.slice(), "\n"];
+    .map((response) => {
+      const { line, hostname } = response;
+      const time = line?.time ? timestampDate(line.time).toISOString() : "";
+      return `${time} ${replicaOf(response)} ${hostname} | ${withoutEscapes(decoder.decode(line?.text))}\n`;
     });
 }

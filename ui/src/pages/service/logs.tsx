@@ -13,15 +13,13 @@ import { useParameter } from "../../router";
 import { useBatches } from "./batches";
 import { CAPACITY, LogBuffer, plainText, type Line } from "./log-buffer";
 import { SearchForm, useLogSelection } from "./log-search";
-import { isNarrowed, selector, type LogSelection, type LogSource } from "./log-selection";
+import { isNarrowed, selected, type LogSelection, type LogSource } from "./log-selection";
 import "./logs.css";
 
 /** Number of lines that are drawn, and that each "Show earlier lines" adds. */
 const PAGE = 300;
 /** The distance from the end, in pixels, that still counts as the end. */
 const SLACK = 8;
-/** Number of lines that are read without a break. */
-const BURST = 500;
 
 interface LogViewProps extends LogSource {
   /** The more there are, the fewer past lines are requested of each. */
@@ -57,14 +55,8 @@ function useLogStream({ source, selection, replicas = 1 }: FollowerProps, buffer
     // What was searched for may all be in one container.
     const range = buffer.resume(isNarrowed(selection) ? CAPACITY : Math.ceil(CAPACITY / Math.max(replicas, 10)));
     const past = follow ? range : { ...range, since: selection.since };
-    const isSelected = selector(selection);
-    let received = 0;
     try {
-      for await (const response of api.logs.streamLogs({ ...source, ...selection, follow, ...past }, options)) {
-        if (isSelected(response)) yield response;
-        // In a flood the next line is always there, and the page would never get to handle input.
-        if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
-      }
+      yield* selected(api.logs.streamLogs({ ...source, ...selection, follow, ...past }, options), selection);
       setEnded(source.container !== undefined && !options.signal?.aborted);
     } finally {
       // Also after an error: while one node is down, the others would search again every second.
