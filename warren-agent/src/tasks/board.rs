@@ -38,8 +38,8 @@ struct Replica {
 
 /// Returns the name that the service of a container has in metrics.
 pub(super) fn metric_name(assignment: &v1::Assignment) -> String {
-    let is_one_off = assignment.spec.as_ref().is_some_and(|spec| spec.labels.contains_key(warren_spec::ONE_OFF_LABEL));
-    warren_spec::metric_name(&assignment.service_name, is_one_off)
+    let name = &assignment.service_name;
+    assignment.spec.as_ref().map_or_else(|| name.clone(), |spec| warren_spec::metric_name(name, &spec.labels))
 }
 
 /// A running container.

@@ -552,10 +552,7 @@ pub(crate) fn seed(host: &HostPaths, maps: &Maps, groups: &Mutex<Groups>, found:
         let Some(cgroup) = host.cgroup_of(pid) else { continue };
         // An observer names its groups differently, and two groups must not have the same labels.
         let group = match container.labels.get(runtime::SERVICE_LABEL).filter(|_| maps.options().registered_only) {
-            Some(service) => {
-                let is_one_off = container.labels.contains_key(warren_spec::ONE_OFF_LABEL);
-                groups.number(maps, &warren_spec::metric_name(service, is_one_off))
-            }
+            Some(service) => groups.number(maps, &warren_spec::metric_name(service, &container.labels)),
             None => Ok(group::UNASSIGNED),
         };
         let signals = 1 << (StopOptions::from_labels(&container.labels).signal & 63);

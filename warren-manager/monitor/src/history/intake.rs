@@ -209,8 +209,7 @@ pub(super) fn service_of<'a>(state: &'a State, labels: &Labels) -> Option<&'a Ar
 /// Returns the job behind a name that one-off jobs share in metrics. With several at once, none can be blamed.
 fn one_off_job<'a>(state: &'a State, stack: &Stack, shared_name: &str) -> Option<&'a Arc<Service>> {
     let mut jobs = state.services().filter(|job| {
-        let is_one_off = job.spec.container.labels.contains_key(warren_spec::ONE_OFF_LABEL);
-        is_one_off && job.stack == *stack && warren_spec::metric_name(&job.spec.name, true) == shared_name
+        job.stack == *stack && warren_spec::metric_name(&job.spec.name, &job.spec.container.labels) == shared_name
     });
     jobs.next().filter(|_| jobs.next().is_none())
 }
