@@ -74,13 +74,18 @@ pub(crate) fn timed(command: &mut Command) -> f64 {
     ms(began.elapsed())
 }
 
-/// Returns the milliseconds from a process's start to its exit. `World::run` would add those of its watchdog thread.
+/// Returns the milliseconds from a process's start to its exit, which must be a success.
 pub(crate) fn time_process(command: &mut Command) -> f64 {
+    let (took, output) = timed_output(command);
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    took
+}
+
+/// Returns the milliseconds that a process takes, and its output. `World::run` would add those of its watchdog thread.
+pub(crate) fn timed_output(command: &mut Command) -> (f64, std::process::Output) {
     let began = Instant::now();
     let output = command.output().expect("the command can be run");
-    let took = began.elapsed();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    ms(took)
+    (ms(began.elapsed()), output)
 }
 
 pub(crate) fn peak_mib(process: &warren_tests::Process) -> Option<f64> {

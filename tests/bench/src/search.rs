@@ -3,13 +3,13 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use warren_tests::{Cli as _, World, until};
 
 use crate::{
-    measuring::{SCRIPT, median, ms, resident_mib},
+    measuring::{SCRIPT, median, resident_mib, timed_output},
     report::{Report, Table, mib},
     section::Section,
 };
@@ -67,9 +67,11 @@ fn measure() -> Report {
 /// Returns the milliseconds that a command takes, and the number of its lines. Into `/dev/null`, grep would stop at its
 /// first match.
 fn search(command: &mut Command) -> (f64, usize) {
-    let began = std::time::Instant::now();
-    let output = command.stderr(Stdio::inherit()).output().expect("it starts");
-    (ms(began.elapsed()), String::from_utf8_lossy(&output.stdout).lines().count())
+    let (took, output) = timed_output(command);
+    // That is how grep says that nothing matches.
+    let has_found_nothing = output.status.code() == Some(1) && output.stderr.is_empty();
+    assert!(output.status.success() || has_found_nothing, "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    (took, String::from_utf8_lossy(&output.stdout).lines().count())
 }
 
 /// Returns the files of all containers' logs.
