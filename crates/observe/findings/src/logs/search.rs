@@ -4,18 +4,25 @@
 //! search on a node that has work to do. It is escaped and compiled all the same, for the library's vector instructions
 //! and its knowledge of cases. Colour codes may stand between its words: whoever copies a line from a screen has none.
 
-use regex::bytes::Regex;
+use memchr::{memchr, memmem, memrchr};
+use regex::bytes::{Regex, RegexBuilder};
 use warren_proto::v1;
 
 /// The most bytes in a text. It bounds the size of the automaton.
 const MAX_TEXT: usize = 1000;
+
+/// The most bytes that are skipped at once. They are scanned again after each match, and every line may be one.
+const MAX_SKIP: usize = 16 << 10;
+
+/// The byte with which a colour code begins.
+const ESCAPE: u8 = 0x1b;
 
 /// Any number of escape sequences that select a colour or a style.
 const COLOUR_CODES: &str = r"(?-i:\x1b\[[0-9;]*m)*";
 
 /// An entry of a log file is `TIME stdout FLAG TEXT`, or `stderr`. This finds those with the flag `P`, which hold only a
 /// part of a line.
-const PART_OF_A_LINE: &str = "(?:out|err) P ";
+const PART_OF_A_LINE: &[u8] = b" P ";
 
 /// Why a text cannot be searched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,8 +38,9 @@ pub enum InvalidSearch {
 /// A search for the lines that contain a text. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Search {
-    text: Regex,
-    text_or_part: Regex,
+    plain: Regex,
+    /// The same with colour codes. It takes twice as long where many lines have the beginning of the text.
+    coloured: Regex,
 }
 
 impl Search {
@@ -48,29 +56,38 @@ impl Search {
         if search.text.contains('\n') {
             return Err(InvalidSearch::LineBreak);
         }
-        let text = format!("(?{}:{})", if search.ignore_case { "i" } else { "" }, pattern(&search.text));
-        // Only its size can keep an escaped text from being compiled.
-        let compile = |pattern: &str| Regex::new(pattern).map_err(|_| InvalidSearch::TooLong);
-        Ok(Self { text: compile(&text)?, text_or_part: compile(&format!("{text}|{PART_OF_A_LINE}"))? })
+        let compile = |pattern: String| {
+            let regex = RegexBuilder::new(&pattern).case_insensitive(search.ignore_case).build();
+            // Only its size can keep an escaped text from being compiled.
+            regex.map_err(|_| InvalidSearch::TooLong)
+        };
+        Ok(Self { plain: compile(regex::escape(&search.text))?, coloured: compile(with_colours(&search.text))? })
     }
 
     /// Whether a line contains the text.
     #[must_use]
     pub fn matches(&self, line: &[u8]) -> bool {
-        self.text.is_match(line)
+        self.regex_for(line).is_match(line)
     }
 
-    /// Returns the length of the whole entries at the beginning of a piece of a log file that cannot match. The part of
+    /// Returns the length of whole entries at the beginning of a piece of a log file that cannot match. The part of
     /// a line can, because the text may go on in its next part.
     #[must_use]
     pub fn skippable(&self, entries: &[u8]) -> usize {
-        let candidate = self.text_or_part.find(entries).map_or(entries.len(), |found| found.start());
-        entries[..candidate].iter().rposition(|byte| *byte == b'\n').map_or(0, |line_break| line_break + 1)
+        let entries = &entries[..entries.len().min(MAX_SKIP)];
+        // Two scans for one literal each are faster than one scan for either.
+        let whole = &entries[..memmem::find(entries, PART_OF_A_LINE).unwrap_or(entries.len())];
+        let candidate = self.regex_for(whole).find(whole).map_or(whole.len(), |found| found.start());
+        memrchr(b'\n', &whole[..candidate]).map_or(0, |line_break| line_break + 1)
+    }
+
+    fn regex_for(&self, text: &[u8]) -> &Regex {
+        if memchr(ESCAPE, text).is_some() { &self.coloured } else { &self.plain }
     }
 }
 
 /// Returns a regular expression for a text, with colour codes anywhere but within its words.
-fn pattern(text: &str) -> String {
+fn with_colours(text: &str) -> String {
     let characters = Vec::from_iter(text.chars());
     let pieces = characters.chunk_by(|one, next| one.is_alphanumeric() && next.is_alphanumeric());
     Vec::from_iter(pieces.map(|piece| regex::escape(&String::from_iter(piece)))).join(COLOUR_CODES)
@@ -94,6 +111,18 @@ mod tests {
         assert!(finds("", false, b""));
         assert!(finds("ERROR: disk", false, b"\x1b[1;31mERROR\x1b[0m\x1b[m: disk full"));
         assert!(finds("[0m", false, b"ERROR\x1b[0m"));
+    }
+
+    #[test]
+    fn entries_are_skipped_up_to_a_match_or_a_part_of_a_line() {
+        let skippable = |entry: &str| {
+            let entries = format!("T stdout F hay\n{entry}\nT stdout F hay\n");
+            search("disk full", false).unwrap().skippable(entries.as_bytes())
+        };
+        for entry in ["T stdout F disk full", "T stderr F \x1b[1mdisk\x1b[0m full", "T stderr P disk"] {
+            assert_eq!(skippable(entry), 15, "{entry}");
+        }
+        assert_eq!(skippable("T stdout F hay"), 45);
     }
 
     #[test]
