@@ -5,7 +5,8 @@
 //!
 //! 1. The *long* requests of a service's routes are counted. Those of a route that usually takes long are *expected*. So are
 //!    those of a new route, and a few without a route, as long as they are fewer than the site's quick requests.
-//! 2. They may reach each peer to which the service has long calls, the peers of that one, and so on.
+//! 2. They may reach each peer to which the service has long calls, the peers of that one, and so on. But while quick
+//!    routes are in trouble, polls that one peer accounts for explain nothing at another.
 //! 3. The requests and calls of these services are read without the times of their long operations. They are also read
 //!    without their unanswered ones, if those are polls that were answered late, or that their clients have left.
 //! 4. If a signal has more long operations than are expected, or they take as long as the unexpected ones, some are
@@ -16,7 +17,7 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use warren_measurements::{
-    limits::{LONG, SEVERAL},
+    limits::{LONG, MOST, SEVERAL},
     topic::OTHER_ROUTE,
 };
 use warren_spec::Stack;
@@ -58,6 +59,9 @@ struct Routes<'a> {
     quick: Vec<&'a Track>,
 }
 
+/// A service, a measure and a subject.
+type SignalName<'a> = (&'a str, Measure, &'a str);
+
 impl Signals {
     /// Says anew which signals are read without their long operations.
     pub(super) fn excuse_long_requests(&mut self, now: Seconds) {
@@ -74,45 +78,38 @@ impl Signals {
 
     /// Returns each excuse with its service, measure and subject.
     fn excuses(&self, now: Seconds) -> Vec<(String, Measure, String, Excuse)> {
-        let mut excuses = Vec::new();
-        let mut reaching = BTreeMap::<&str, Routes<'_>>::new();
+        let mut reaching = BTreeMap::<SignalName<'_>, Routes<'_>>::new();
         for (name, service) in &self.services {
             let Some(routes) = Routes::of(service, now) else { continue };
-            let ingress = service.get(Measure::Ingress, "");
-            if let Some(excuse) = ingress.and_then(|track| routes.excuse_for(Measure::Ingress, track, now)) {
-                excuses.push((name.clone(), Measure::Ingress, String::new(), excuse));
-            }
-            for reached in self.behind_long_calls(name, now) {
-                let all = reaching.entry(reached).or_default();
+            for signal in self.passed_by_polls(name, &routes, now) {
+                let all = reaching.entry(signal).or_default();
                 all.polled.extend(&routes.polled);
                 all.quick.extend(&routes.quick);
             }
         }
 
-        for (name, routes) in reaching {
-            for measure in [Measure::Served, Measure::Calls] {
-                excuses.extend(self.services[name].all(measure).filter_map(|(subject, track)| {
-                    Some((name.to_owned(), measure, subject.to_owned(), routes.excuse_for(measure, track, now)?))
-                }));
-            }
-        }
-        excuses
+        Vec::from_iter(reaching.into_iter().filter_map(|((name, measure, subject), routes)| {
+            let excuse = routes.excuse_for(measure, self.services[name].get(measure, subject)?, now)?;
+            Some((name.to_owned(), measure, subject.to_owned(), excuse))
+        }))
     }
 
-    /// Returns a service, and all that it reaches through long calls.
-    fn behind_long_calls<'a>(&'a self, start: &'a str, now: Seconds) -> Vec<&'a str> {
+    /// Returns the signals that may have counted the polls of a service's routes.
+    fn passed_by_polls<'a>(&'a self, start: &'a str, routes: &Routes<'_>, now: Seconds) -> Vec<SignalName<'a>> {
+        let mut signals = vec![(start, Measure::Ingress, "")];
         let mut reached = vec![start];
         let mut next = 0;
         while let Some(client) = reached.get(next).copied() {
-            let calls = self.services[client].all(Measure::Calls);
-            for (peer, _) in calls.filter(|(_, track)| track.whole(window(now)).long > 0.0) {
-                let (stack, peer) = Stack::split(client).0.resolve(peer);
+            signals.push((client, Measure::Served, ""));
+            for subject in routes.polled_peers(&self.services[client], now) {
+                signals.push((client, Measure::Calls, subject));
+                let (stack, peer) = Stack::split(client).0.resolve(subject);
                 let known = self.services.get_key_value(&stack.qualify(peer)).map(|(name, _)| name.as_str());
                 reached.extend(known.filter(|name| !reached.contains(name)));
             }
             next += 1;
         }
-        reached
+        signals
     }
 }
 
@@ -138,6 +135,32 @@ impl<'a> Routes<'a> {
         (sum(&polled, window(now)).long > 0.0).then_some(Self { polled, quick })
     }
 
+    /// Returns the peers of a service whose long calls may be polls.
+    fn polled_peers<'s>(&self, client: &'s ServiceSignals, now: Seconds) -> Vec<&'s str> {
+        let calls = client.all(Measure::Calls).map(|(peer, track)| (peer, track.whole(window(now))));
+        let mut calls = Vec::from_iter(calls.filter(|(_, own)| own.long > 0.0));
+
+        let of_quick = sum(&self.quick, window(now));
+        if of_quick.long + of_quick.unanswered >= SEVERAL as f32 {
+            // The polls go to the peers whose times are most like theirs, as long as any are left.
+            calls.sort_by(|(_, left), (_, right)| self.unlikeness(*left, now).total_cmp(&self.unlikeness(*right, now)));
+            let polls = sum(&self.polled, window(now)).long;
+            let mut taken = 0.0;
+            calls.retain(|(_, own)| {
+                let are_some_left = taken < MOST * polls || are_few(own.long, polls - taken);
+                taken += own.long;
+                are_some_left
+            });
+        }
+        Vec::from_iter(calls.into_iter().map(|(peer, _)| peer))
+    }
+
+    /// Returns how far the mean time of some long operations is from that of all polls, or of those of one route.
+    fn unlikeness(&self, own: Counts, now: Seconds) -> f32 {
+        let of_all = distance(own, sum(&self.polled, window(now)));
+        self.polled.iter().map(|route| distance(own, route.sum(window(now)))).fold(of_all, f32::min)
+    }
+
     /// Returns what a signal is read without, if it has long operations.
     fn excuse_for(&self, measure: Measure, track: &Track, now: Seconds) -> Option<Excuse> {
         let own = Some(track.whole(window(now))).filter(|own| own.long > 0.0)?;
@@ -145,11 +168,9 @@ impl<'a> Routes<'a> {
 
         // Many polls may end at once, and the ingress reports them in another step than the kernel.
         let settled = track.whole(window(now).start() + SKEW..=now.saturating_sub(SKEW));
-        let are_few = settled.long < MARGIN * expected.long + SEVERAL as f32;
-        let distance = |other: Counts| (other.long_seconds / other.long - own.long_seconds / own.long).abs();
-        let are_like_polls = unexpected.long == 0.0 || distance(expected) <= distance(unexpected);
+        let are_like_polls = unexpected.long == 0.0 || self.unlikeness(own, now) <= distance(own, unexpected);
         let are_beside_trouble = own.long < MIN_PART_OF_TROUBLE * unexpected.long;
-        let has_only_polls = are_few && (are_like_polls || are_beside_trouble);
+        let has_only_polls = are_few(settled.long, expected.long) && (are_like_polls || are_beside_trouble);
         let mixture = (!has_only_polls).then(|| Box::new(self.mixture(track, now)));
         Some(Excuse { times: true, mixture, waits: are_unanswered_polls(measure, own, expected) })
     }
@@ -179,6 +200,16 @@ impl<'a> Routes<'a> {
     }
 }
 
+/// Whether some long operations are few enough to be these polls.
+fn are_few(long: f32, polls: f32) -> bool {
+    long < MARGIN * polls.max(0.0) + SEVERAL as f32
+}
+
+/// Returns the seconds by which the mean times of long operations differ.
+fn distance(one: Counts, other: Counts) -> f32 {
+    (one.long_seconds / one.long - other.long_seconds / other.long).abs()
+}
+
 /// Whether the polls that the ingress has counted explain the unanswered operations of a signal.
 fn are_unanswered_polls(measure: Measure, own: Counts, polls: Counts) -> bool {
     // A late answer is both timed and unanswered, and a hang only unanswered. An agent soon learns to wait for frequent polls,
@@ -187,12 +218,12 @@ fn are_unanswered_polls(measure: Measure, own: Counts, polls: Counts) -> bool {
     let are_late = answered_late >= own.long.min(polls.long) / 2.0;
     let left = (polls.all - polls.timed - polls.unanswered).max(0.0);
     let explained = MARGIN * left + if are_late { WITH_OPEN_POLLS * polls.long } else { 0.0 };
-    let are_few = own.unanswered < explained + SEVERAL as f32;
+    let are_explained = own.unanswered < explained + SEVERAL as f32;
 
     match measure {
         // Many clients may leave before the next round. If it hangs meanwhile, the ingress and its callers show that.
-        Measure::Served => are_few,
-        Measure::Calls => are_few && explained > 0.0,
+        Measure::Served => are_explained,
+        Measure::Calls => are_explained && explained > 0.0,
         // The ingress knows each request's route, and counts no poll as unanswered.
         _ => false,
     }

@@ -20,6 +20,8 @@ struct Visits {
 const HANGS: u64 = 600_000;
 /// That of a poll whose client does not wait for its end.
 const LEFT: u64 = HANGS + 1;
+/// That of a request whose client gives up. Servers then cancel it, and only the kernel times that.
+const GIVEN_UP: u64 = 5001;
 const PAGES: Visits = Visits { route: "/", peer: "api", count: 100, every: 2, milliseconds: 20, fails: false };
 const CHECKOUT: Visits = Visits { route: "/checkout", count: 1, ..PAGES };
 const POLLS: Visits = Visits { route: "/events", count: 2, every: 12, milliseconds: 12_000, ..PAGES };
@@ -71,8 +73,8 @@ impl Site {
     fn add(&mut self, Visits { route, peer, count, milliseconds, fails, .. }: Visits) {
         let is_left = milliseconds == LEFT;
         let (code, result) = if fails { ("500", "failed") } else { ("200", "ok") };
-        let in_kernel = if milliseconds > self.patience_ms { "unanswered" } else { result };
-        let at_route = if milliseconds == HANGS { "unanswered" } else { result };
+        let in_kernel = if milliseconds > self.patience_ms || milliseconds == GIVEN_UP { "unanswered" } else { result };
+        let at_route = if milliseconds == HANGS || milliseconds == GIVEN_UP { "unanswered" } else { result };
         let labels = [("peer", peer), ("protocol", "http"), ("result", in_kernel)];
         let times = [(count, milliseconds)];
         let mut series = vec![
@@ -89,6 +91,9 @@ impl Site {
         }
         if milliseconds == HANGS || is_left {
             series.retain(|(_, series)| !series.metric.ends_with("_seconds"));
+        }
+        if milliseconds == GIVEN_UP {
+            series.retain(|(_, series)| !(series.metric.contains("ingress") && series.metric.ends_with("_seconds")));
         }
         for (service, series) in series {
             if self.is_ingress_late && series.metric.contains("ingress") {
@@ -245,4 +250,26 @@ fn polls_for_which_the_agent_has_learned_to_wait_hide_no_requests_that_hang() {
     let site = Site { patience_ms: 24_000, ..Site::default() }.run(120, &[FEW_PAGES, CHECKOUT, POLLS]);
     let site = site.run(22, &[FEW_PAGES, Visits { milliseconds: HANGS, ..CHECKOUT }, POLLS]);
     assert!(site.why().starts_with("web leaves "), "{}", site.why());
+}
+
+#[test]
+fn polls_at_one_peer_hide_no_requests_that_are_given_up_at_another() {
+    let polls = Visits { peer: "events", ..POLLS };
+    let site = Site::default().run(120, &[FEW_PAGES, CHECKOUT, polls]);
+    let site = site.run(20, &[FEW_PAGES, Visits { milliseconds: GIVEN_UP, ..CHECKOUT }, polls]);
+    let cause = Diagnosis::new(&site.evidence(), None).cause("web").unwrap();
+    assert_eq!(cause.chain, ["web", "api"], "{}", cause.message);
+    assert_eq!(cause.others, []);
+}
+
+#[test]
+fn neither_of_two_polled_peers_is_blamed_for_the_trouble_of_a_third() {
+    let slow = Visits { peer: "events", every: 30, milliseconds: 30_000, ..POLLS };
+    let quick = Visits { route: "/chat", peer: "chat", every: 4, count: 1, milliseconds: 4000, ..POLLS };
+    for milliseconds in [GIVEN_UP, 9000] {
+        let site = Site::default().run(120, &[FEW_PAGES, CHECKOUT, slow, quick]);
+        let site = site.run(40, &[FEW_PAGES, Visits { milliseconds, ..CHECKOUT }, slow, quick]);
+        let cause = Diagnosis::new(&site.evidence(), None).cause("web").unwrap();
+        assert_eq!(Vec::from_iter(cause::all(&cause).map(|cause| cause.chain.join(" "))), ["web api"]);
+    }
 }
