@@ -11,6 +11,9 @@
 //! 2. the noticeable chains of the services that it depends on, nearest first;
 //! 3. findings that break such a service although it has no fault, like workers that are killed for memory;
 //! 4. its own chains, if they are only of a delay that nobody notices.
+//!
+//! Without any of these, it answers with the incident of a client whose chain passes through the service. All requests of
+//! one client can fail, and be too few for a fault of the server.
 
 mod chain;
 mod complaints;
@@ -136,8 +139,23 @@ impl<'a> Diagnosis<'a> {
         }
 
         let mut causes = answer.causes.into_iter().chain(answer.slight);
-        let first = causes.next()?;
+        let Some(first) = causes.next() else { return self.cause_at_client(start) };
         Some(v1::RootCause { others: causes.collect(), ..first })
+    }
+
+    /// Explains a client's failing calls, from a service on their way.
+    fn cause_at_client(&self, service: Service<'a>) -> Option<v1::RootCause> {
+        let mut of_calls = self.chains.values().flatten().filter(|chain| {
+            chain.kind == v1::CauseKind::Calls && chain.is_incident && self.view.is_recent(chain.departure.last)
+        });
+        of_calls.find_map(|chain| {
+            let place = chain.services.iter().position(|name| *name == service.name)?;
+            let (clients, rest) = chain.services.split_at(place);
+            // The sentence may name the client, but only its chain shows which stacks a reader must be allowed to see.
+            let is_of_own_stack = clients.iter().all(|client| Stack::split(client).0 == Stack::split(service.name).0);
+            let rest = Chain { services: rest.to_vec(), ..chain.clone() };
+            is_of_own_stack.then(|| self.explain(self.view, &[service.name], &rest))
+        })
     }
 
     /// Adds the first chain of a service in comparison to the fixed limits.

@@ -131,7 +131,7 @@ fn follow<'a>(view: View<'a>, suspect: Suspect<'a>, mut chain: Chain<'a>, found:
     }
     let Suspect { edge, manner, .. } = suspect;
     chain.suspect = Some(suspect);
-    if edge.has_wrong_port(view, chain.harm) && edge.fails_since_deployment(view) {
+    if edge.is_fault_of_client(view, chain.harm) {
         return found.push(chain);
     }
     chain.services.extend(edge.target(view));

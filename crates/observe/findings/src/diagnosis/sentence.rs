@@ -191,8 +191,9 @@ impl Sentence<'_> {
         };
         ending.remark = self.holder_of_connections(culprit).or_else(condition);
 
-        // Failed look-ups end the chain at their client, and say all there is.
-        let is_of_lookups = chain.suspect.is_some_and(|suspect| suspect.edge.target(view).is_none());
+        // Failed look-ups say all there is.
+        let is_of_lookups =
+            chain.suspect.is_some_and(|suspect| matches!(suspect.edge.measure, Measure::Name | Measure::Queries));
         if is_of_lookups {
             return ending;
         }
@@ -293,7 +294,7 @@ impl Sentence<'_> {
         Some(format!("{} holds the most connections", self.name(client.name)))
     }
 
-    /// Says what is wrong on the way to a peer: the isolation of stacks, lost packets, or a port that it does not have.
+    /// Says what is wrong on the way to a peer: the isolation of stacks, lost packets or time, or a port that it does not have.
     fn obstacle(&self, suspect: Suspect<'_>) -> Option<String> {
         let Edge { client, subject, .. } = suspect.edge;
         // The findings are in order, so a loss between two nodes comes before the retransmissions that it causes.
@@ -308,7 +309,21 @@ impl Sentence<'_> {
             }
             _ => false,
         });
-        obstacle.map(|finding| finding.message.clone()).or_else(|| self.wrong_port(suspect))
+        obstacle
+            .map(|finding| finding.message.clone())
+            .or_else(|| self.wrong_port(suspect))
+            .or_else(|| self.slow_network(suspect))
+    }
+
+    /// The kernels answer handshakes, so these are slow only on the way, or at a full accept queue.
+    fn slow_network(&self, suspect: Suspect<'_>) -> Option<String> {
+        let Edge { client, subject, .. } = suspect.edge;
+        let connects = client.signals.get(Measure::Connects, subject)?;
+        let slow = self.view.slow_since(connects)?;
+        let is_on_the_way = suspect.edge.is_peer_well(self.view, self.chain.harm) && self.is_peer_sound(suspect);
+        is_on_the_way.then(|| {
+            format!("the network is slow: handshakes take {}", self.time(connects, connects.since(slow.onset)))
+        })
     }
 
     fn wrong_port(&self, Suspect { edge, .. }: Suspect<'_>) -> Option<String> {

@@ -51,6 +51,10 @@ const FAILURES_PER_ABANDONED: f32 = 3.0;
 /// The seconds from the start of a deployment within which its first container usually gets requests.
 const ROLLOUT: i64 = 120;
 
+/// The seconds for which refused connections are put down to a peer that restarts, if they began with a deployment of the
+/// client. Then a wrong port is far more likely than at other times.
+const RESTART_AFTER_DEPLOYMENT: Seconds = LASTING / 2;
+
 /// A client's calls, connects or look-ups.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Edge<'a> {
@@ -97,16 +101,9 @@ pub(super) fn edges(client: Service<'_>) -> impl Iterator<Item = Edge<'_>> {
 /// Returns the suspects of a service, the greatest portion first. There is at most one for each peer, and none for those
 /// in `chain`: services may call each other in a circle.
 pub(super) fn suspects<'a>(view: View<'a>, service: Service<'a>, harm: Harm, chain: &[&'a str]) -> Vec<Suspect<'a>> {
-    let mut suspects = Vec::from_iter(edges(service).filter_map(|edge| edge.weigh(view, harm)));
-    suspects.sort_by(|left, right| right.portion.total_cmp(&left.portion));
-
-    let mut targets = Vec::from_iter(chain.iter().copied().map(Some));
-    suspects.retain(|suspect| {
-        let target = suspect.edge.target(view);
-        let is_new = !targets.contains(&target);
-        targets.push(target);
-        is_new
-    });
+    let mut weighed = Vec::from_iter(edges(service).filter_map(|edge| edge.weigh(view, harm)));
+    weighed.retain(|suspect| suspect.edge.target(view).is_none_or(|target| !chain.contains(&target)));
+    let mut suspects = one_for_each_peer(view, weighed);
 
     let is_weighty = |suspect: &Suspect<'_>| suspect.portion >= MIN_PORTION;
     let explained: f32 = suspects.iter().filter(|suspect| is_weighty(suspect)).map(|suspect| suspect.portion).sum();
@@ -121,6 +118,22 @@ pub(super) fn suspects<'a>(view: View<'a>, service: Service<'a>, harm: Harm, cha
     for suspect in suspects.iter_mut().filter(|suspect| suspect.manner == Manner::IsSlow && suspect.portion == 0.0) {
         suspect.manner = Manner::Fails;
     }
+    suspects
+}
+
+/// Returns the worst edge to each peer, with the portions of all: a request waits for its connection, and then for its call.
+fn one_for_each_peer<'a>(view: View<'a>, mut weighed: Vec<Suspect<'a>>) -> Vec<Suspect<'a>> {
+    let greatest_first = |left: &Suspect<'_>, right: &Suspect<'_>| right.portion.total_cmp(&left.portion);
+    weighed.sort_by(greatest_first);
+
+    let mut suspects = Vec::<Suspect<'a>>::new();
+    for suspect in weighed {
+        match suspects.iter_mut().find(|worse| worse.edge.target(view) == suspect.edge.target(view)) {
+            Some(worse) => worse.portion = (worse.portion + suspect.portion).min(1.0),
+            None => suspects.push(suspect),
+        }
+    }
+    suspects.sort_by(greatest_first);
     suspects
 }
 
@@ -192,25 +205,38 @@ impl<'a> Edge<'a> {
         (is_awaited && missed >= SEVERAL as f32).then_some(Departure { onset: answered_at, last: view.evidence.now })
     }
 
-    /// Whether its peer has been ready since before the onset, and has no trouble of its own. Only a leader knows that.
+    /// Whether its peer has been ready since before the onset. Only a leader knows that.
+    fn was_peer_ready(self, view: View<'a>, harm: Harm) -> bool {
+        let ready_since = self.peer(view).and_then(|peer| view.evidence.ready_since.get(peer.name));
+        ready_since.is_some_and(|since| *since < view.evidence.unix_time(harm.onset))
+    }
+
+    /// Whether its peer has been ready since before the onset, and has no trouble of its own.
     pub(super) fn is_peer_well(self, view: View<'a>, harm: Harm) -> bool {
-        let Some(peer) = self.peer(view) else { return false };
-        let onset = view.evidence.unix_time(harm.onset);
-        let was_ready = view.evidence.ready_since.get(peer.name).is_some_and(|since| *since < onset);
-        was_ready && culprit::condition(view, peer, harm).is_none()
+        self.was_peer_ready(view, harm)
+            && self.peer(view).is_some_and(|peer| culprit::condition(view, peer, harm).is_none())
+    }
+
+    /// Whether the client misses a peer that is there: it cannot resolve its name, or was deployed with a wrong port.
+    pub(super) fn is_fault_of_client(self, view: View<'a>, harm: Harm) -> bool {
+        match self.measure {
+            Measure::Name => self.was_peer_ready(view, harm),
+            _ => self.has_wrong_port(view, harm) && self.fails_since_deployment(view),
+        }
     }
 
     /// Whether its peer refuses all connections although it is well. Then that listens, but not where the client connects.
     pub(super) fn has_wrong_port(self, view: View<'a>, harm: Harm) -> bool {
-        let is_refused = self.measure == Measure::Connects && self.track.failure == REFUSED;
-        // The wait is for a peer that restarts. After a deployment of the client, a wrong port is far more likely.
-        let wait = if self.fails_since_deployment(view) { LASTING / 2 } else { LASTING };
+        if self.measure != Measure::Connects || self.track.failure != REFUSED {
+            return false;
+        }
+        let wait = if self.fails_since_deployment(view) { RESTART_AFTER_DEPLOYMENT } else { LASTING };
         let is_total = |outage: Departure| outage.lasts(wait) && !self.track.since(outage.onset + STEP).has_success();
-        is_refused && self.outage(view).is_some_and(is_total) && self.is_peer_well(view, harm)
+        self.outage(view).is_some_and(is_total) && self.is_peer_well(view, harm)
     }
 
     /// Whether its outage began soon after a deployment of its client, and its peer has been running for longer.
-    pub(super) fn fails_since_deployment(self, view: View<'a>) -> bool {
+    fn fails_since_deployment(self, view: View<'a>) -> bool {
         let evidence = view.evidence;
         let (Some(outage), Some(peer)) = (self.outage(view), self.peer(view)) else { return false };
         let Some(deployed_at) = evidence.deployed_at.get(self.client.name) else { return false };

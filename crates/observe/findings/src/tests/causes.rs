@@ -81,6 +81,13 @@ impl Shop {
         self
     }
 
+    /// Adds a series to the current step.
+    fn count(&mut self, service: &str, series: &Series) {
+        let topic = topic::Topic::new(topic::signal(series.metric).unwrap(), &series.labels);
+        let increase = Baselines::default().increase(series, true, Duration::ZERO).unwrap();
+        self.signals.of(service.to_owned()).add(self.now, topic.signal, &topic, &increase);
+    }
+
     fn evidence(&self) -> Evidence<'_> {
         let running = ["worker".to_owned()].into();
         Evidence {
@@ -447,11 +454,8 @@ fn a_server_that_admits_no_more_clients_is_told_with_its_code_and_the_client_tha
 #[test]
 fn of_two_services_that_disagree_about_a_port_the_one_that_was_deployed_is_blamed() {
     let mut shop = Shop::new(2).run(60, &WELL);
-    let refused = counter("tcp_connects", &[("peer", "db"), ("result", "refused")], 16);
-    let increase = Baselines::default().increase(&refused, true, Duration::ZERO).unwrap();
     for _ in 0..12 {
-        let topic = topic::Topic::new(v1::ActivitySignal::Connects, &refused.labels);
-        shop.signals.of("api".to_owned()).add(shop.now, topic.signal, &topic, &increase);
+        shop.count("api", &counter("tcp_connects", &[("peer", "db"), ("result", "refused")], 16));
         shop = shop.run(2, &API_FAILS[..1]);
     }
 
@@ -472,4 +476,37 @@ fn one_slow_request_does_not_bring_back_a_delay_that_is_over() {
     let shop = Shop::new(2).run_at(1, 120, &WELL).run_at(1, 30, &DB_IS_SLOW).run_at(1, 18, &WELL);
     assert_eq!(shop.why(), "");
     assert_eq!(shop.run_at(1, 2, &DB_IS_SLOW).run_at(1, 4, &WELL).why(), "");
+}
+
+#[test]
+fn a_peer_whose_name_is_not_resolved_is_blamed_only_if_it_is_gone() {
+    for reason in ["timeout", "servfail", "nxdomain"] {
+        let mut shop = Shop::new(2).run(60, &WELL);
+        for _ in 0..10 {
+            shop.count("api", &counter("dns_name_failures", &[("name", "db"), ("reason", reason)], 32));
+            shop = shop.run(2, &API_FAILS[..1]);
+        }
+        let chain = |evidence| Diagnosis::new(&evidence, None).cause("api").unwrap().chain;
+        assert_eq!(chain(Evidence { ready_since: [("db".to_owned(), 0)].into(), ..shop.evidence() }), ["api"]);
+        assert_eq!(chain(shop.evidence()), ["api", "db"]);
+    }
+}
+
+#[test]
+fn a_server_tells_of_a_client_whose_calls_all_fail_unless_that_is_in_another_stack() {
+    let why = |client| {
+        let mut shop = Shop::new(2);
+        for (steps, result) in [(30, "ok"), (15, "failed")] {
+            let calls =
+                counter("tcp_requests", &[("peer", "default/api"), ("protocol", "http"), ("result", result)], 1);
+            for _ in 0..steps {
+                shop.count(client, &calls);
+                shop = shop.run(2, &WELL);
+            }
+        }
+        assert!(shop.has_incident());
+        shop.why()
+    };
+    assert_eq!(why("mailer"), "since 00:01:00 UTC, 100 % of mailer's requests to api fail");
+    assert_eq!(why("other/mailer"), "");
 }
