@@ -8,8 +8,8 @@ use std::{cmp::Reverse, ops::RangeInclusive, time::Duration};
 
 use warren_manager_planner::Health;
 use warren_manager_state::{
-    Availability, Event, Service, State, clock::Timestamp, kind_name, needed_secrets, needed_volumes, stack_named,
-    time_of,
+    Availability, Deployment, Event, Service, State, clock::Timestamp, kind_name, needed_secrets, needed_volumes,
+    stack_named, time_of,
 };
 use warren_proto::v1::{self, PrecedingChange};
 use warren_spec::Stack;
@@ -92,9 +92,8 @@ impl RecentChanges<'_> {
                     }
                     (None, None) => format!("{name} was updated to revision {}", deployment.to),
                 };
-                // After a further revision, a rollback would return to this one.
-                let can_be_undone = deployment.restores.is_none() && deployment.to == service.generation;
                 let change = made(started, &what);
+                let can_be_undone = self.is_undone_by_rollback(service, deployment);
                 return Some(if can_be_undone { undone_by(change, service, None) } else { change });
             }
         }
@@ -115,6 +114,17 @@ impl RecentChanges<'_> {
             }
             None => made(update, &format!("{name} was changed ({})", update.message)),
         })
+    }
+
+    /// Whether a rollback would undo a deployment, and nothing that was done since. It passes over restarts.
+    fn is_undone_by_rollback(&self, service: &Service, deployment: &Deployment) -> bool {
+        let was_only_restarted = || {
+            let spec_of = |number| Some(self.state.kept_revision(&service.id, number)?.applied_to(&service.spec));
+            let specs = spec_of(deployment.to).zip(spec_of(service.generation));
+            specs.is_some_and(|(deployed, current)| deployed.is_equivalent(&current))
+                && self.state.rollback_target(service).is_some_and(|target| target.number == deployment.from)
+        };
+        deployment.restores.is_none() && (deployment.to == service.generation || was_only_restarted())
     }
 
     /// Whether a change was made during an incident of the service that has ended since. To undo it would bring that back.

@@ -15,6 +15,12 @@ fn db(replicas: u32) -> Service {
     db
 }
 
+fn release(generation: u64, image: &str) -> Change {
+    let mut release = Service { generation, ..db(1) };
+    std::sync::Arc::make_mut(&mut release.spec.container).image = image.to_owned();
+    put(release)
+}
+
 /// Returns what has preceded an onset at `db`, some seconds after these changes. Its node `n` is silent meanwhile.
 fn told(seconds: u64, changes: impl IntoIterator<Item = Change>) -> Vec<String> {
     told_despite(seconds, changes, None)
@@ -75,13 +81,18 @@ fn what_has_ended_an_incident_is_not_offered_for_undo() {
     let incident = Change::Incident(IncidentChange::Put(Incident { id: "1".into(), parts }));
     assert!(told(1, [put(db(2)), incident.clone()]).is_empty());
 
-    let mut release = Service { generation: 2, ..db(1) };
-    std::sync::Arc::make_mut(&mut release.spec.container).image = "db:2".to_owned();
-    let still_deploying = told(1, [put(release), incident]);
+    let still_deploying = told(1, [release(2, "db:2"), incident]);
     assert_eq!(still_deploying, ["db was updated to revision 2 by ada", "warren service rollback db"]);
 }
 
 #[test]
 fn a_scaling_is_not_offered_for_undo_after_another() {
     assert_eq!(told_despite(1, [put(db(0))], Some(put(db(10)))), ["db was scaled to 0 by ada"]);
+}
+
+#[test]
+fn a_deployment_is_offered_for_undo_after_a_restart_but_not_after_another_change() {
+    let told = |later| told_despite(1, [release(2, "db:2")], Some(release(3, later)));
+    assert_eq!(told("db:2"), ["db was updated to revision 2 by ada", "warren service rollback db"]);
+    assert_eq!(told("db:3"), ["db was updated to revision 2 by ada"]);
 }
