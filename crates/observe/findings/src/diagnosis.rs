@@ -151,7 +151,7 @@ impl<'a> Diagnosis<'a> {
         of_calls.find_map(|chain| {
             let place = chain.services.iter().position(|name| *name == service.name)?;
             let (clients, rest) = chain.services.split_at(place);
-            // The sentence may name the client, but only its chain shows which stacks a reader must be allowed to see.
+            // Readers are checked against the stacks of the chain, which will lack the clients that the sentence may name.
             let is_of_own_stack = clients.iter().all(|client| Stack::split(client).0 == Stack::split(service.name).0);
             let rest = Chain { services: rest.to_vec(), ..chain.clone() };
             is_of_own_stack.then(|| self.explain(self.view, &[service.name], &rest))

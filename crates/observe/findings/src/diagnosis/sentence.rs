@@ -40,6 +40,9 @@ const MAX_ROUTES: usize = 2;
 /// The part of a delay below which a peer's own time clears it. The rest is spent on the way.
 const MAX_PORTION_OF_SOUND_PEER: f32 = 0.25;
 
+/// The part of a call's time that a handshake must take to show a slow network. Large responses need several round trips.
+const MIN_PORTION_OF_HANDSHAKE: f32 = 0.25;
+
 /// A chain, as it is told to those who ask about the service `start`.
 struct Sentence<'a> {
     view: View<'a>,
@@ -315,15 +318,19 @@ impl Sentence<'_> {
             .or_else(|| self.slow_network(suspect))
     }
 
-    /// The kernels answer handshakes, so these are slow only on the way, or at a full accept queue.
+    /// Says that handshakes take about as long as the slow calls. The kernels answer them, so the time is lost on the way.
     fn slow_network(&self, suspect: Suspect<'_>) -> Option<String> {
+        let Self { view, chain, .. } = *self;
         let Edge { client, subject, .. } = suspect.edge;
         let connects = client.signals.get(Measure::Connects, subject)?;
-        let slow = self.view.slow_since(connects)?;
-        let is_on_the_way = suspect.edge.is_peer_well(self.view, self.chain.harm) && self.is_peer_sound(suspect);
-        is_on_the_way.then(|| {
-            format!("the network is slow: handshakes take {}", self.time(connects, connects.since(slow.onset)))
-        })
+        let handshakes = connects.since(view.slow_since(connects)?.onset);
+
+        let explains_delay = suspect.manner == Manner::IsSlow
+            && handshakes.mean() >= MIN_PORTION_OF_HANDSHAKE * suspect.figures(view, chain.departure).mean();
+        // A full accept queue delays them too.
+        let is_on_the_way = suspect.edge.is_peer_well(view, chain.harm) && self.is_peer_sound(suspect);
+        (explains_delay && is_on_the_way)
+            .then(|| format!("the network is slow: handshakes take {}", self.time(connects, handshakes)))
     }
 
     fn wrong_port(&self, Suspect { edge, .. }: Suspect<'_>) -> Option<String> {

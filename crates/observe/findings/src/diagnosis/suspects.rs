@@ -122,6 +122,7 @@ pub(super) fn suspects<'a>(view: View<'a>, service: Service<'a>, harm: Harm, cha
 }
 
 /// Returns the worst edge to each peer, with the portions of all: a request waits for its connection, and then for its call.
+/// All look-ups without a peer count as those of one, the resolver.
 fn one_for_each_peer<'a>(view: View<'a>, mut weighed: Vec<Suspect<'a>>) -> Vec<Suspect<'a>> {
     let greatest_first = |left: &Suspect<'_>, right: &Suspect<'_>| right.portion.total_cmp(&left.portion);
     weighed.sort_by(greatest_first);

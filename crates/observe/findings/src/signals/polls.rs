@@ -6,7 +6,7 @@
 //! 1. The *long* requests of a service's routes are counted. Those of a route that usually takes long are *expected*. So are
 //!    those of a new route, and a few without a route, as long as they are fewer than the site's quick requests.
 //! 2. They may reach each peer to which the service has long calls, the peers of that one, and so on. But while quick
-//!    routes are in trouble, polls that one peer accounts for explain nothing at another.
+//!    routes are in trouble, polls whose times show at one peer explain no other times at another.
 //! 3. The requests and calls of these services are read without the times of their long operations. They are also read
 //!    without their unanswered ones, if those are polls that were answered late, or that their clients have left.
 //! 4. If a signal has more long operations than are expected, or they take as long as the unexpected ones, some are
@@ -31,7 +31,7 @@ use crate::clock::{ROUND, STEP, Seconds};
 /// The seconds over which long requests are counted: two of the usual 30 s of a poll.
 const WINDOW: Seconds = 60;
 
-/// The factor by which two counts of the same requests may differ. Nodes report at different times.
+/// The factor by which two counts or times of the same requests may differ. Nodes report at different times.
 const MARGIN: f32 = 1.1;
 
 /// The seconds by which their steps may differ.
@@ -140,17 +140,13 @@ impl<'a> Routes<'a> {
         let calls = client.all(Measure::Calls).map(|(peer, track)| (peer, track.whole(window(now))));
         let mut calls = Vec::from_iter(calls.filter(|(_, own)| own.long > 0.0));
 
-        let of_quick = sum(&self.quick, window(now));
-        if of_quick.long + of_quick.unanswered >= SEVERAL as f32 {
-            // The polls go to the peers whose times are most like theirs, as long as any are left.
-            calls.sort_by(|(_, left), (_, right)| self.unlikeness(*left, now).total_cmp(&self.unlikeness(*right, now)));
-            let polls = sum(&self.polled, window(now)).long;
-            let mut taken = 0.0;
-            calls.retain(|(_, own)| {
-                let are_some_left = taken < MOST * polls || are_few(own.long, polls - taken);
-                taken += own.long;
-                are_some_left
-            });
+        let [polls, of_quick] = [&self.polled, &self.quick].map(|routes| sum(routes, window(now)));
+        let take_as_long = |own: Counts| self.unlikeness(own, now) <= (MARGIN - 1.0) * own.long_seconds / own.long;
+        let accounted_for: f32 = calls.iter().filter(|(_, own)| take_as_long(*own)).map(|(_, own)| own.long).sum();
+
+        let is_in_trouble = of_quick.long + of_quick.unanswered >= SEVERAL as f32;
+        if is_in_trouble && accounted_for >= MOST * polls.long {
+            calls.retain(|(_, own)| take_as_long(*own) || are_few(own.long, polls.long - accounted_for));
         }
         Vec::from_iter(calls.into_iter().map(|(peer, _)| peer))
     }
@@ -158,7 +154,8 @@ impl<'a> Routes<'a> {
     /// Returns how far the mean time of some long operations is from that of all polls, or of those of one route.
     fn unlikeness(&self, own: Counts, now: Seconds) -> f32 {
         let of_all = distance(own, sum(&self.polled, window(now)));
-        self.polled.iter().map(|route| distance(own, route.sum(window(now)))).fold(of_all, f32::min)
+        let routes = self.polled.iter().map(|route| route.sum(window(now))).filter(|route| route.long > 0.0);
+        routes.map(|route| distance(own, route)).fold(of_all, f32::min)
     }
 
     /// Returns what a signal is read without, if it has long operations.

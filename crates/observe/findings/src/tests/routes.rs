@@ -273,3 +273,19 @@ fn neither_of_two_polled_peers_is_blamed_for_the_trouble_of_a_third() {
         assert_eq!(Vec::from_iter(cause::all(&cause).map(|cause| cause.chain.join(" "))), ["web api"]);
     }
 }
+
+#[test]
+fn polls_that_wait_for_two_peers_are_not_blamed_on_either_while_a_third_is_in_trouble() {
+    let polls = Visits { peer: "events", count: 4, ..POLLS };
+    let mut site = Site::default();
+    for (rounds, milliseconds) in [(10, 20), (3, GIVEN_UP)] {
+        for _ in 0..rounds {
+            let labels = [("peer", "chat"), ("protocol", "http"), ("result", "unanswered")];
+            site.report("web", &counter("tcp_requests", &labels, 4));
+            site.report("web", &durations("tcp_request", &labels[..1], &[(4, 12_000)]));
+            site = site.run(12, &[FEW_PAGES, Visits { milliseconds, ..CHECKOUT }, polls]);
+        }
+    }
+    let cause = Diagnosis::new(&site.evidence(), None).cause("web").unwrap();
+    assert_eq!(Vec::from_iter(cause::all(&cause).map(|cause| cause.chain.join(" "))), ["web api"]);
+}
