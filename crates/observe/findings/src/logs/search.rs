@@ -17,8 +17,8 @@ const MAX_SKIP: usize = 16 << 10;
 /// The byte with which a colour code begins.
 const ESCAPE: u8 = 0x1b;
 
-/// Any number of escape sequences that select a colour or a style.
-const COLOUR_CODES: &str = r"(?-i:\x1b\[[0-9;]*m)*";
+/// Any number of escape sequences that select a colour or a style, or clear the rest of the line, as gcc's do.
+const COLOUR_CODES: &str = r"(?-i:\x1b\[[0-9;]*[mK])*";
 
 /// An entry of a log file is `TIME stdout FLAG TEXT`, or `stderr`. This finds those with the flag `P`, which hold only a
 /// part of a line.
@@ -110,6 +110,7 @@ mod tests {
         assert!(finds("größe", true, "GRÖßE".as_bytes()));
         assert!(finds("", false, b""));
         assert!(finds("ERROR: disk", false, b"\x1b[1;31mERROR\x1b[0m\x1b[m: disk full"));
+        assert!(finds("error: disk", false, b"\x1b[01;31m\x1b[Kerror:\x1b[m\x1b[K disk"));
         assert!(finds("[0m", false, b"ERROR\x1b[0m"));
     }
 
