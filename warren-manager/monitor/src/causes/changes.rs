@@ -116,15 +116,13 @@ impl RecentChanges<'_> {
         })
     }
 
-    /// Whether a rollback would undo a deployment, and nothing that was done since. It passes over restarts.
+    /// Whether a rollback would undo a deployment, and nothing else. It passes over restarts, to the release before them.
     fn is_undone_by_rollback(&self, service: &Service, deployment: &Deployment) -> bool {
-        let was_only_restarted = || {
-            let spec_of = |number| Some(self.state.kept_revision(&service.id, number)?.applied_to(&service.spec));
-            let specs = spec_of(deployment.to).zip(spec_of(service.generation));
-            specs.is_some_and(|(deployed, current)| deployed.is_equivalent(&current))
-                && self.state.rollback_target(service).is_some_and(|target| target.number == deployment.from)
-        };
-        deployment.restores.is_none() && (deployment.to == service.generation || was_only_restarted())
+        let spec_of = |number| Some(self.state.kept_revision(&service.id, number)?.applied_to(&service.spec));
+        let specs = spec_of(deployment.to).zip(spec_of(service.generation));
+        deployment.restores.is_none()
+            && specs.is_some_and(|(deployed, current)| deployed.is_equivalent(&current))
+            && self.state.rollback_target(service).is_some_and(|target| target.number == deployment.from)
     }
 
     /// Whether a change was made during an incident of the service that has ended since. To undo it would bring that back.

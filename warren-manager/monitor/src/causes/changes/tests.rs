@@ -96,3 +96,23 @@ fn a_deployment_is_offered_for_undo_after_a_restart_but_not_after_another_change
     assert_eq!(told("db:2"), ["db was updated to revision 2 by ada", "warren service rollback db"]);
     assert_eq!(told("db:3"), ["db was updated to revision 2 by ada"]);
 }
+
+#[test]
+fn a_rollback_does_not_undo_a_restart_but_the_release_before_it() {
+    let mut state = founded();
+    apply(&mut state, [Change::RaiseSchema(SCHEMA), Change::CreateVolume(Box::new(volume("data", &[]))), put(db(1))]);
+    apply(&mut state, [Change::CreateContainer(Box::new(container("db", &db(1), 1, 1)))]);
+    let is_undone = [2, 3].map(|generation| {
+        apply(&mut state, [release(generation, "db:2")]);
+        let active = state.deployment(&"db".into()).unwrap();
+        let ended =
+            Deployment { phase: v1::DeploymentPhase::Succeeded, ended_at: Some(THEN), ..Deployment::clone(active) };
+        let end = Change::MoveDeployment { from: active.stage(), to: Box::new(ended.clone()), at: THEN };
+        apply(&mut state, [end]);
+
+        let heartbeats = Uniform { health: Health::Ready, silence: Duration::ZERO };
+        let changes = RecentChanges { state: &state, heartbeats: &heartbeats, now: THEN };
+        changes.is_undone_by_rollback(state.service_named(&Stack::DEFAULT, "db").unwrap(), &ended)
+    });
+    assert_eq!(is_undone, [true, false]);
+}
