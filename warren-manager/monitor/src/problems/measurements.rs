@@ -17,7 +17,7 @@ use warren_spec::short_id;
 
 use super::{kind::ProblemKind, problem::ProblemSubject, services::is_down};
 use crate::{
-    causes::{Survey, Surveyed},
+    causes::{Survey, Surveyed, onsets_coincide},
     inputs::Scope,
 };
 
@@ -157,11 +157,17 @@ impl Measured<'_> {
             return;
         }
 
+        // Rejections are a problem 20 s before they are an incident. Meanwhile they must not keep the last outage open.
+        let is_no_incident_yet = self.survey.explanations.get(&own.name).is_some_and(|own| own.incident_at.is_none());
+        let new_onset = own.surveyed.fault.and_then(|fault| fault.since).filter(|_| is_no_incident_yet);
+        let new_onset = new_onset.as_ref().map(Timestamp::from_proto);
+
         let culprit = problem.cause.as_ref().and_then(|cause| cause.chain.last());
         let candidates = open.iter().filter(|incident| incident.touches(&own.name)).filter_map(|incident| {
             let part = incident.parts.iter().find(|part| part.stack == problem.stack)?;
             let has_same_culprit = part.cause.as_ref().is_some_and(|cause| cause.chain.last() == culprit);
-            Some(((has_same_culprit, incident.started_at()), &incident.id))
+            let began_apart = || new_onset.is_some_and(|onset| !onsets_coincide(onset, incident.started_at()));
+            (has_same_culprit || !began_apart()).then_some(((has_same_culprit, incident.started_at()), &incident.id))
         });
         if let Some((_, id)) = candidates.max_by_key(|(preference, _)| *preference) {
             problem.incident = id.to_string();
@@ -217,5 +223,60 @@ fn add_findings(own: &MeasuredService<'_>, problems: &mut Vec<Problem>) {
             let message = format!("{}: {}", own.name, finding.message);
             problems.push(ProblemSubject::service(own.service).has(kind, finding.severity(), message));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_manager_state::{Change, IncidentChange, SCHEMA, fixtures::*};
+
+    use super::*;
+    use crate::{causes::Explained, inputs::Everything};
+
+    /// Returns the incident that is named for requests to `web` that are rejected since a second. One that began at second 0,
+    /// with the culprit `db`, is still open.
+    fn incident_of_rejections(since: u64) -> String {
+        let cause = |chain: &[&str]| v1::RootCause {
+            chain: Vec::from_iter(chain.iter().map(ToString::to_string)),
+            ..Default::default()
+        };
+        let earlier = v1::Incident {
+            services: vec!["web".to_owned()],
+            started_at: Some(Timestamp(0).to_proto()),
+            cause: Some(cause(&["web", "db"])),
+            ..Default::default()
+        };
+        let incident = Change::Incident(IncidentChange::Put(Incident { id: "earlier".into(), parts: vec![earlier] }));
+        let mut state = founded();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA), put(service("web", "web", 1)), incident]);
+
+        let now = Timestamp(since * 1000);
+        let fault = v1::Fault {
+            severity: Severity::Warning.into(),
+            since: Some(now.to_proto()),
+            failed_share: Some(1.0),
+            is_rejecting: true,
+            ..Default::default()
+        };
+        let surveyed = Surveyed {
+            fault: Some(fault),
+            is_at_ingress: false,
+            findings: Vec::new(),
+            last_requests: LastRequests::Unknown,
+            is_silent: false,
+        };
+        let survey = Survey {
+            explanations: [("web".to_owned(), Explained { cause: cause(&["web"]), incident_at: None })].into(),
+            services: [("web".to_owned(), surveyed)].into(),
+        };
+        let mut problems = Vec::new();
+        Measured { state: &state, scope: &Everything, survey: &survey, now, leads_for: UNRESOLVED }
+            .complete(&mut problems);
+        problems.remove(0).incident
+    }
+
+    #[test]
+    fn a_fault_that_is_no_incident_yet_does_not_keep_an_earlier_one_open() {
+        assert_eq!([incident_of_rejections(4), incident_of_rejections(40)], ["earlier", ""]);
     }
 }
