@@ -282,21 +282,17 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
     let state = store.clone();
     meters.gauge("warren_node_availability", move |gauge| {
         let Some(view) = led(&state) else { return };
-        // A drained predecessor with the same hostname must not silence the alerts of a node.
-        let mut by_hostname = BTreeMap::new();
-        for node in view.nodes() {
-            let availability = by_hostname.entry(&node.description.hostname).or_insert(node.availability);
-            if *availability == Availability::Drained {
-                *availability = node.availability;
-            }
-        }
-        for (hostname, availability) in by_hostname {
+        let nodes = view.nodes().map(|node| (node.description.hostname.as_str(), node.availability));
+        for (hostname, availability) in availability_by_hostname(nodes) {
             let availability = match availability {
                 Availability::Active => "active",
                 Availability::Cordoned => "cordoned",
                 Availability::Drained => "drained",
             };
-            gauge.observe(1.0, &[KeyValue::new("node", hostname.clone()), KeyValue::new("availability", availability)]);
+            gauge.observe(
+                1.0,
+                &[KeyValue::new("node", hostname.to_owned()), KeyValue::new("availability", availability)],
+            );
         }
     });
     let (state, health) = (store.clone(), liveness.clone());
@@ -389,9 +385,30 @@ pub(crate) fn leader(status: &warren_raft::Status) -> Option<u64> {
     status.leader.filter(|_| quorum_ok(status))
 }
 
+/// A drained predecessor with the same hostname must not silence the alerts of a node.
+fn availability_by_hostname<'a>(
+    nodes: impl Iterator<Item = (&'a str, Availability)>,
+) -> BTreeMap<&'a str, Availability> {
+    let mut by_hostname = BTreeMap::new();
+    for (hostname, availability) in nodes {
+        let known = by_hostname.entry(hostname).or_insert(availability);
+        if *known == Availability::Drained {
+            *known = availability;
+        }
+    }
+    by_hostname
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hostname_is_drained_only_if_all_its_nodes_are() {
+        use Availability::{Active, Drained};
+        let nodes = [("a", Drained), ("a", Active), ("b", Active), ("b", Drained), ("c", Drained)];
+        assert_eq!(availability_by_hostname(nodes.into_iter()), [("a", Active), ("b", Active), ("c", Drained)].into());
+    }
 
     fn snapshot(counts: &[(&str, u64)], incremental: bool) -> v1::TelemetrySnapshot {
         let series = counts.iter().map(|(program, count)| v1::Series {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use opentelemetry::KeyValue;
 use warren_manager_monitor::problems::ProblemKind;
-use warren_proto::v1::{ListProblemsResponse, Severity};
+use warren_proto::v1::{ListProblemsResponse, Problem, Severity};
 use warren_telemetry::Meters;
 
 use crate::state::stack_named;
@@ -33,13 +33,7 @@ pub(crate) fn register(
 
     meters.gauge("warren_problem_start_timestamp_seconds", move |gauge| {
         let Some(list) = latest() else { return };
-        let mut listed = BTreeMap::<&str, usize>::new();
-        for problem in list.problems.iter().filter(|problem| problem.severity() > Severity::Info) {
-            let of_its_kind = listed.entry(&problem.kind).or_default();
-            *of_its_kind += 1;
-            if *of_its_kind > MAX_LISTED {
-                continue;
-            }
+        for problem in listed(&list.problems) {
             let labels = [
                 KeyValue::new("severity", problem.severity().word()),
                 KeyValue::new("kind", problem.kind.clone()),
@@ -50,4 +44,29 @@ pub(crate) fn register(
             gauge.observe(problem.since.unwrap_or_default().seconds as f64, &labels);
         }
     });
+}
+
+/// Returns the problems that get a series.
+fn listed(problems: &[Problem]) -> impl Iterator<Item = &Problem> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    problems.iter().filter(|problem| problem.severity() > Severity::Info).filter(move |problem| {
+        let of_its_kind = counts.entry(&problem.kind).or_default();
+        *of_its_kind += 1;
+        *of_its_kind <= MAX_LISTED
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_one_kind_displaces_no_other() {
+        let of =
+            |kind: &str| Problem { kind: kind.to_owned(), severity: Severity::Warning.into(), ..Default::default() };
+        let mut problems = vec![of("service_degraded"); 1000];
+        problems.push(of("backup_failed"));
+        let kinds = Vec::from_iter(listed(&problems).map(|problem| problem.kind.as_str()));
+        assert_eq!(kinds[MAX_LISTED - 1..], ["service_degraded", "backup_failed"]);
+    }
 }
