@@ -148,7 +148,7 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
             >
               <span class="visually-hidden">{`${source.name} to ${target.name}${leadsToCulprit ? ", towards the culprit" : ""}: `}</span>
               {traffic(figures).join(shape.vertical ? "\n" : " · ")}
-              <strong>{currentFault(figures)}</strong>
+              <strong>{currentFault(figures).replace(" %", "\u00a0%")}</strong>
             </div>
           ))}
         </div>

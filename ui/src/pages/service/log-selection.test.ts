@@ -22,9 +22,12 @@ test("what an earlier release sends beyond a search is dropped, and text stays t
   assert.deepEqual(kept, [lines[0]]);
 });
 
-test("a download is in order, and has no colour codes", () => {
-  assert.deepEqual(logFile([line("\x1b[31mERROR\x1b[0m full", 2n), line("ready", 1n)]), [
-    "1970-01-01T00:00:01.000Z web-2 north | ready\n",
-    "1970-01-01T00:00:02.000Z web-2 north | ERROR full\n",
-  ]);
+test("a download is in order, has no colour codes, and keeps all other bytes", async () => {
+  const latin1 = line("\x1b[31mgr?n\x1b[0m größer", 2n);
+  latin1.line?.text.set([0xfc], 7);
+  const file = Buffer.from(await new Blob(logFile([latin1, line("ready", 1n)])).arrayBuffer());
+  assert.equal(
+    file.toString("latin1"),
+    "1970-01-01T00:00:01.000Z web-2 north | ready\n1970-01-01T00:00:02.000Z web-2 north | grün grÃ¶Ã\x9fer\n",
+  );
 });

@@ -66,15 +66,21 @@ function selector({ search, until }: LogSelection): (response: StreamLogsRespons
     (!until || !line?.time || line.time.seconds < until.seconds) && matches(decoder.decode(line?.text));
 }
 
-/** Returns the lines of a file, oldest first. Each has its time, its replica and its node, and no colour codes. */
-export function logFile(responses: readonly StreamLogsResponse[]): string[] {
+/** Returns the parts of a file with these lines, oldest first. Each has its time, its replica and its node. */
+export function logFile(responses: readonly StreamLogsResponse[]): BlobPart[] {
   const timeOf = (line?: LogLine) => (line?.time ? seconds(line.time) : 0);
-  const decoder = new TextDecoder();
   return responses
     .toSorted((a, b) => timeOf(a.line) - timeOf(b.line))
-    .map((response) => {
-      const { line, hostname } = response;
-      const time = line?.time ? timestampDate(line.time).toISOString() : "";
-      return `${time} ${replicaOf(response)} ${hostname} | ${withoutEscapes(decoder.decode(line?.text))}\n`;
+    .flatMap((response) => {
+      const { time, text = new Uint8Array() } = response.line ?? {};
+      const prefix = `${time ? timestampDate(time).toISOString() : ""} ${replicaOf(response)} ${response.hostname}`;
+      return [`${prefix} | `, bytesWithoutEscapes(text), "\n"];
     });
+}
+
+/** The text need not be UTF-8, so each byte is taken for a character. */
+function bytesWithoutEscapes(text: Uint8Array): Uint8Array<ArrayBuffer> {
+  if (!text.includes(0x1b)) return text.slice();
+  const characters = Array.from(text, (byte) => String.fromCharCode(byte)).join("");
+  return Uint8Array.from(withoutEscapes(characters), (character) => character.charCodeAt(0));
 }
