@@ -216,3 +216,17 @@ fn copy_sockets(from: &Path, to: &Path) -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use warren_measurements::topic::{TOO_MANY_CONNECTIONS, WRONG_REQUESTS};
+
+    use super::*;
+
+    #[test]
+    fn the_meanings_that_a_diagnosis_looks_for_are_those_of_reasons() {
+        for meaning in WRONG_REQUESTS.into_iter().chain([TOO_MANY_CONNECTIONS]) {
+            assert!(REASONS.iter().any(|reason| reason.meaning == meaning), "{meaning}");
+        }
+    }
+}

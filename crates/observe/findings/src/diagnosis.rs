@@ -16,6 +16,7 @@
 //! one client can fail, and be too few for a fault of the server.
 
 mod chain;
+mod client_faults;
 mod complaints;
 mod culprit;
 mod harm;

@@ -2,7 +2,7 @@
 //!
 //! A chain begins at the service at which something shows. At each service, the [suspects](super::suspects) say where it
 //! goes on, and the harm at that edge is what the next service must account for. The service without a suspect is the
-//! culprit, and so is a host outside. With two suspects, the chain forks.
+//! culprit, and so is a host outside, or a client whose [own fault](super::client_faults) the failures are. With two suspects, the chain forks.
 //!
 //! ```text
 //! front: 40 failures  ->  calls to api: 40  ->  calls to db: 38  ->  db has no suspect
@@ -21,7 +21,7 @@ use warren_measurements::limits::{COINCIDENT, LASTING};
 use warren_proto::v1::{CauseKind, Severity};
 
 use super::{
-    culprit,
+    client_faults, culprit,
     harm::Harm,
     silence,
     suspects::{Manner, Suspect, edges, suspects},
@@ -72,7 +72,10 @@ pub(super) fn chains<'a>(view: View<'a>, service: Service<'a>) -> Vec<Chain<'a>>
     let mut chains = Vec::new();
     if let Some(first) = Chain::of_requests(view, service) {
         continue_at(view, service, first, &mut chains);
-        chains.iter_mut().for_each(|chain| chain.begin_with_peer(view, service));
+        for chain in &mut chains {
+            chain.begin_with_peer(view, service);
+            chain.turn_to_client(view, service);
+        }
     }
 
     for edge in edges(service) {
@@ -174,6 +177,19 @@ impl<'a> Chain<'a> {
             && onset > self.departure.onset + COINCIDENT
         {
             self.departure.onset = onset.min(self.departure.last);
+        }
+    }
+
+    /// Continues from a server whose errors are its own to the client that brings them about, if there is one.
+    fn turn_to_client(&mut self, view: View<'a>, server: Service<'a>) {
+        if self.suspect.is_none()
+            && self.harm.failed > 0.0
+            && let Some(edge) = client_faults::wrong_requests_to(view, server, self.harm)
+        {
+            self.suspect = Some(Suspect::sole(edge, Manner::Fails, self.harm.from));
+            self.services.push(edge.client.name);
+            // The client's own chain has the incident, which would otherwise count these failures twice.
+            self.is_incident = false;
         }
     }
 

@@ -19,10 +19,6 @@ use crate::{
     text::{percent, seconds},
 };
 
-/// The factor by which a server's failures must exceed those of one client to show that others fail too. The two are
-/// counted on different nodes, a step apart, so they differ even with a single client.
-const OTHERS_FAIL: f32 = 1.5;
-
 /// Returns the trouble that a service's requests and calls have at present.
 #[must_use]
 pub fn complaints(evidence: &Evidence<'_>, service: &str) -> Vec<Complaint> {
@@ -83,8 +79,5 @@ fn only_failing_client<'a>(view: View<'a>, chain: &Chain<'a>) -> Option<&'a str>
     let edge = chain.suspect?.edge;
     let calls = edge.track.since(chain.harm.from);
     let gets_errors = edge.measure == Measure::Calls && calls.unanswered < calls.failed / 2.0;
-
-    let served = chain.culprit(view).and_then(|culprit| culprit.signals.get(Measure::Served, ""));
-    let do_others_fail = served.is_some_and(|served| served.since(chain.harm.from).failed > OTHERS_FAIL * calls.failed);
-    (gets_errors && !do_others_fail).then_some(edge.client.name)
+    (gets_errors && edge.fails_alone(view, chain.harm)).then_some(edge.client.name)
 }

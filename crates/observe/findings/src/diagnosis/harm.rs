@@ -55,13 +55,17 @@ impl Harm {
         harm
     }
 
+    pub(super) fn departure(self) -> Departure {
+        Departure { onset: self.onset, last: self.last }
+    }
+
     /// Returns the harm at another track in the same time.
     pub(super) fn at(self, view: View<'_>, track: &Track) -> Self {
         let counts = track.since(self.from);
         let usual = view.usual(track).unwrap_or_default();
         let mut harm = Self { failed: 0.0, seconds: 0.0, ..self };
 
-        if view.was_failing_during(track, Departure { onset: self.onset, last: self.last }) {
+        if view.failing_during(track, self.departure()).is_some() {
             harm.failed = (counts.failed - usual.failed_share * counts.all).max(0.0);
             // They are not timed, but each has taken a second or more.
             harm.seconds = counts.unanswered;

@@ -8,8 +8,8 @@
 //! hang, calls that are rejected, and calls that the client gives up early.
 
 use warren_measurements::{
-    limits::{COINCIDENT, LASTING, MOST, SEVERAL},
-    topic::{MAYBE_UNANSWERED, REFUSED, UNANSWERED},
+    limits::{COINCIDENT, MOST, SEVERAL},
+    topic::{MAYBE_UNANSWERED, UNANSWERED},
 };
 use warren_proto::v1::{Finding, FindingKind};
 
@@ -20,9 +20,9 @@ use super::{
     view::{Service, View},
 };
 use crate::{
-    clock::{Moment, STEP, Seconds},
+    clock::{Moment, ROUND, Seconds},
     judge::figures,
-    signals::{Counts, Departure, Measure, Track},
+    signals::{Counts, Departure, Measure, Track, unusual_from},
 };
 
 /// The part of a harm, from 0 to 1, for which a suspect must account. So there are at most four.
@@ -47,13 +47,6 @@ const MIN_ABANDONED_OF_CONNECTIONS: f32 = 0.75;
 
 /// The number of a client's failures that one such connection explains at most. Others may have queued behind it.
 const FAILURES_PER_ABANDONED: f32 = 3.0;
-
-/// The seconds from the start of a deployment within which its first container usually gets requests.
-const ROLLOUT: i64 = 120;
-
-/// The seconds for which refused connections are put down to a peer that restarts, if they began with a deployment of the
-/// client. Then a wrong port is far more likely than at other times.
-const RESTART_AFTER_DEPLOYMENT: Seconds = LASTING / 2;
 
 /// A client's calls, connects or look-ups.
 #[derive(Clone, Copy, Debug)]
@@ -206,45 +199,6 @@ impl<'a> Edge<'a> {
         (is_awaited && missed >= SEVERAL as f32).then_some(Departure { onset: answered_at, last: view.evidence.now })
     }
 
-    /// Whether its peer has been ready since before the onset. Only a leader knows that.
-    fn was_peer_ready(self, view: View<'a>, harm: Harm) -> bool {
-        let ready_since = self.peer(view).and_then(|peer| view.evidence.ready_since.get(peer.name));
-        ready_since.is_some_and(|since| *since < view.evidence.unix_time(harm.onset))
-    }
-
-    /// Whether its peer has been ready since before the onset, and has no trouble of its own.
-    pub(super) fn is_peer_well(self, view: View<'a>, harm: Harm) -> bool {
-        self.was_peer_ready(view, harm)
-            && self.peer(view).is_some_and(|peer| culprit::condition(view, peer, harm).is_none())
-    }
-
-    /// Whether the client misses a peer that is there: it cannot resolve its name, or was deployed with a wrong port.
-    pub(super) fn is_fault_of_client(self, view: View<'a>, harm: Harm) -> bool {
-        match self.measure {
-            Measure::Name => self.was_peer_ready(view, harm),
-            _ => self.has_wrong_port(view, harm) && self.fails_since_deployment(view),
-        }
-    }
-
-    /// Whether its peer refuses all connections although it is well. Then that listens, but not where the client connects.
-    pub(super) fn has_wrong_port(self, view: View<'a>, harm: Harm) -> bool {
-        if self.measure != Measure::Connects || self.track.failure != REFUSED {
-            return false;
-        }
-        let wait = if self.fails_since_deployment(view) { RESTART_AFTER_DEPLOYMENT } else { LASTING };
-        let is_total = |outage: Departure| outage.lasts(wait) && !self.track.since(outage.onset + STEP).has_success();
-        self.outage(view).is_some_and(is_total) && self.is_peer_well(view, harm)
-    }
-
-    /// Whether its outage began soon after a deployment of its client, and its peer has been running for longer.
-    fn fails_since_deployment(self, view: View<'a>) -> bool {
-        let evidence = view.evidence;
-        let (Some(outage), Some(peer)) = (self.outage(view), self.peer(view)) else { return false };
-        let Some(deployed_at) = evidence.deployed_at.get(self.client.name) else { return false };
-        let delay = evidence.unix_time(outage.onset + STEP) - deployed_at;
-        (0..=ROLLOUT).contains(&delay) && evidence.ready_since.get(peer.name).is_some_and(|since| since < deployed_at)
-    }
-
     /// Returns the attempts that a client has left out, because it backs off from a peer that is down.
     fn missing_attempts(self, view: View<'a>, harm: Harm) -> f32 {
         let is_down = self.measure == Measure::Connects && self.outage(view).is_some();
@@ -260,8 +214,7 @@ impl<'a> Edge<'a> {
 
     /// Says for how much of its client's harm it accounts, and in which manner. `None` if it is cleared.
     fn weigh(self, view: View<'a>, harm: Harm) -> Option<Suspect<'a>> {
-        let is_older = view.departure(self.track).is_some_and(|departure| departure.onset + COINCIDENT < harm.began);
-        if is_older {
+        if self.is_older(view, harm) {
             return None;
         }
         let suspect = |manner, portion| Some(Suspect { edge: self, manner, portion, weighed_from: harm.from });
@@ -294,6 +247,19 @@ impl<'a> Edge<'a> {
             return None;
         }
         suspect(Manner::IsSlow, WEIGHT_OF_DELAY * of_time)
+    }
+
+    /// Whether it was unusual while its client was still well. A fault that grows, as with each container of a rollout, has the
+    /// onset of its latest level.
+    fn is_older(self, view: View<'a>, harm: Harm) -> bool {
+        let began_earlier = |departure: Departure| departure.onset + COINCIDENT < harm.began;
+        let was_client_failing = || {
+            let Some(served) = self.client.signals.get(Measure::Served, "") else { return false };
+            let unusual = unusual_from(view.usual(served).unwrap_or_default().failed_share);
+            let before = served.sum(harm.began.saturating_sub(ROUND)..harm.began);
+            before.failed >= SEVERAL as f32 && before.failed_share() >= unusual
+        };
+        view.departure(self.track).is_some_and(began_earlier) && !was_client_failing()
     }
 
     /// Whether about as many calls have begun to be rejected as requests of the client have begun to fail.

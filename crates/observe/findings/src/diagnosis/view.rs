@@ -119,13 +119,13 @@ impl<'a> View<'a> {
         judge::failing_since(track, self.usual(track), self.evidence.moment())
     }
 
-    /// Whether operations were failing at the end of a fault. Failures that are too rare for a fault of their own must have
-    /// begun with it.
-    pub(super) fn was_failing_during(self, track: &Track, fault: Departure) -> bool {
+    /// Returns since when operations were failing at the end of a fault. Failures that are too rare for a fault of their own
+    /// must have begun with it.
+    pub(super) fn failing_during(self, track: &Track, fault: Departure) -> Option<Departure> {
         let (usual, moment) = (self.usual(track), Moment { now: fault.last, ..self.evidence.moment() });
-        let has_begun_with_it = |rare: Departure| rare.onset.abs_diff(fault.onset) <= COINCIDENT;
-        judge::failing_since(track, usual, moment).is_some()
-            || judge::failing_at_times_since(track, usual, moment).is_some_and(has_begun_with_it)
+        let has_begun_with_it = |rare: &Departure| rare.onset.abs_diff(fault.onset) <= COINCIDENT;
+        judge::failing_since(track, usual, moment)
+            .or_else(|| judge::failing_at_times_since(track, usual, moment).filter(has_begun_with_it))
     }
 
     pub(super) fn slow_since(self, track: &Track) -> Option<Departure> {

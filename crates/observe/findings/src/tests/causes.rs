@@ -510,3 +510,48 @@ fn a_server_tells_of_a_client_whose_calls_all_fail_unless_that_is_in_another_sta
     assert_eq!(why("mailer"), "since 00:01:00 UTC, 100 % of mailer's requests to api fail");
     assert_eq!(why("other/mailer"), "");
 }
+
+#[test]
+fn a_client_is_blamed_for_the_bad_statements_of_its_release_also_by_the_database() {
+    let blamed = |meaning, api_deployed_at, api_ready_since, others| {
+        let mut shop = Shop::new(2).run(60, &WELL);
+        for _ in 0..10 {
+            shop.count(
+                "api",
+                &counter("tcp_request_errors", &[("peer", "db"), ("code", "1"), ("meaning", meaning)], 16),
+            );
+            shop = shop.run(2, &[DB_FAILS[0], DB_FAILS[1], ("reports", "db", "redis", others, 5)]);
+        }
+        let deployed_at = [("api".to_owned(), api_deployed_at)].into();
+        let ready_since = [("db".to_owned(), -3600), ("api".to_owned(), api_ready_since)].into();
+        let evidence = Evidence { ready_since, deployed_at, ..shop.evidence() };
+        let diagnosis = Diagnosis::new(&evidence, None);
+        ["api", "db"].map(|service| diagnosis.cause(service).unwrap().chain.join(" > "))
+    };
+    // Its old containers are gone, or still there.
+    assert_eq!(
+        [blamed("unknown table", 55, 58, "ok"), blamed("syntax error", 20, -600, "ok")],
+        [["api", "db > api"]; 2]
+    );
+
+    let others_fail = blamed("unknown table", 55, 58, "failed");
+    let release_has_worked = blamed("unknown table", 0, 5, "ok");
+    assert_eq!([others_fail, release_has_worked, blamed("disk full", 55, 58, "ok")], [["api > db", "db"]; 3]);
+}
+
+#[test]
+fn a_fault_that_grows_with_a_rollout_keeps_the_cause_of_its_first_half() {
+    let mut shop = Shop::new(2).run(60, &WELL);
+    let half = [API_FAILS[0], WELL[0], WELL[1]];
+    for calls in [&half[..], &[API_FAILS[0]; 2]] {
+        for _ in 0..10 {
+            let refused = if calls.len() == half.len() { 16 } else { 32 };
+            shop.count("api", &counter("tcp_connects", &[("peer", "db"), ("result", "refused")], refused));
+            shop = shop.run(2, calls);
+        }
+    }
+    assert_eq!(
+        shop.why(),
+        "api fails 100 % of its requests since 00:01:20 UTC because 100 % of api's connections to db are refused"
+    );
+}
