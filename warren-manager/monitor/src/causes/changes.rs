@@ -99,16 +99,16 @@ impl RecentChanges<'_> {
         }
 
         let update = update?;
-        let scale = update.message.split(", ").find_map(|words| words.strip_prefix("replicas ")?.split_once(" -> "));
-        Some(match scale {
+        Some(match scaling(update) {
             Some((old, new)) => {
                 let change = made(update, &format!("{name} was scaled to {new}"));
-                let latest = self.state.events().rev().map(|event| &**event).find(is_update);
+                let mut updates = self.state.events().rev().map(|event| &**event).filter(is_update);
+                let latest = updates.find(|event| scaling(event).is_some());
                 match old.parse() {
                     Ok(replicas) if latest.is_some_and(|latest| latest.revision == update.revision) => {
                         undone_by(change, service, Some(replicas))
                     }
-                    // It was a global service, or the undo would also undo what somebody has done since.
+                    // It was a global service, or somebody has scaled it again since.
                     Ok(_) | Err(_) => change,
                 }
             }
@@ -204,6 +204,11 @@ impl RecentChanges<'_> {
             ..happened(time_of(backup.started_at), format!("a backup of {name}'s volumes began"))
         })
     }
+}
+
+/// Returns the numbers of replicas before and after an update, if it has changed them.
+fn scaling(update: &Event) -> Option<(&str, &str)> {
+    update.message.split(", ").find_map(|words| words.strip_prefix("replicas ")?.split_once(" -> "))
 }
 
 fn happened(at: Timestamp, message: String) -> PrecedingChange {

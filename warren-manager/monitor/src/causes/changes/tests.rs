@@ -86,7 +86,12 @@ fn what_has_ended_an_incident_is_not_offered_for_undo() {
 }
 
 #[test]
-fn a_scaling_is_not_offered_for_undo_after_another() {
+fn a_scaling_is_offered_for_undo_after_a_restart_but_not_after_another() {
+    let restart = put(Service { generation: 2, ..db(0) });
+    assert_eq!(
+        told_despite(1, [put(db(0))], Some(restart)),
+        ["db was scaled to 0 by ada", "warren service scale db 1"]
+    );
     assert_eq!(told_despite(1, [put(db(0))], Some(put(db(10)))), ["db was scaled to 0 by ada"]);
 }
 
