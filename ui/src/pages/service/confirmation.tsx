@@ -7,7 +7,7 @@ import { VerdictOutcome } from "#proto/deployment";
 import type { Service } from "#proto/service";
 import { api } from "../../api";
 import { Confirmation, type DialogHandlers } from "../../components/confirmation";
-import { Loaded, Notice } from "../../components/states";
+import { Loaded } from "../../components/states";
 import { count } from "../../format";
 import { useQuery, type Query } from "../../live";
 import { nameOf } from "../../names";
@@ -35,6 +35,9 @@ function usePrepared(action: Action, service: Service): Query<Prepared> {
   const { data, error } = useQuery(api.deployments.listServiceRevisions, request);
   if (action.kind === "promote" && service.deployment?.verdict?.outcome === VerdictOutcome.WORSE) {
     return { data: { action, caution: "The new containers do worse than the old ones." } };
+  }
+  if (action.kind === "scale" && Number(action.replicas) > Math.max(1, service.status?.desired ?? 0)) {
+    return { data: { action, caution: service.scaleWarning || undefined } };
   }
   if (action.kind !== "rollback") return { data: { action } };
   if (!data) return { error };
@@ -75,9 +78,6 @@ export function ServiceConfirmation({ service, proposed, ...handlers }: ServiceC
       <Loaded query={completed}>
         {() => <p class="muted">{consequence(action, action.kind === "scale" ? service : seen)}</p>}
       </Loaded>
-      {action.kind === "scale" && Number(action.replicas) > 1 && service.scaleWarning !== "" && (
-        <Notice tone="warn">{service.scaleWarning}</Notice>
-      )}
       {action.kind === "promote" && <Judgement verdict={service.deployment?.verdict} />}
     </Confirmation>
   );

@@ -71,13 +71,13 @@ function useLogStream({ source, selection, replicas = 1 }: FollowerProps, buffer
     },
     [],
   );
-  return { error, hasEnded };
+  return { error, hasEnded, isSearching: !follow && !hasEnded };
 }
 
 function Follower(props: FollowerProps): VNode {
   const [buffer] = useState(() => new LogBuffer());
   const [batch, changed] = useBatches();
-  const { error, hasEnded } = useLogStream(props, buffer, changed);
+  const { error, hasEnded, isSearching } = useLogStream(props, buffer, changed);
 
   const filter = useFilter("Filter these lines");
   const [replica, setReplica] = useParameter("replica");
@@ -117,7 +117,7 @@ function Follower(props: FollowerProps): VNode {
               <Status tone="warn">Interrupted</Status>
             ) : (
               <Status tone={hasEnded || paused ? "idle" : "ok"}>
-                {hasEnded ? "Ended" : paused ? "Paused" : "Following"}
+                {hasEnded ? "Ended" : paused ? "Paused" : isSearching ? "Searching" : "Following"}
               </Status>
             )}
           </span>
@@ -141,7 +141,7 @@ function Follower(props: FollowerProps): VNode {
           {shown.map((line) => (
             <Row key={line.key} line={line} />
           ))}
-          {lines.length === 0 && (
+          {lines.length === 0 && !isSearching && (
             <Empty title={filter.text || replica || isNarrowed(props.selection) ? "No line matches" : "No output"}>
               {error && "Some logs could not be read."}
               {!error && !hasEnded && "What containers write to stdout and stderr appears here as it is written."}
