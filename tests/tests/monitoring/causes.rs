@@ -180,6 +180,32 @@ fn why_follows_the_example_application_from_its_front_to_its_database() {
 }
 
 #[test]
+fn a_release_with_a_bad_statement_is_blamed_and_not_its_database() {
+    let shop = Shop::open(World::with_containerd("bad-release"), |manifest| manifest);
+    let psql = crate::stacks::application::postgres().0.join("bin/psql");
+    let script = format!("while sleep 0.2; do {} -h db postgres app -c \"TABLE $TABLE\"; done", psql.display());
+    let password = format!("--env=PGPASSWORD={}", shop::PASSWORD);
+    let programs = ["--mount=/usr:/usr:ro", "--mount=/usr/lib:/lib:ro", "--mount=/usr/lib64:/lib64:ro"];
+    shop.world.create(
+        "report",
+        1,
+        &[&programs[..], &[&password, "--env=TABLE=hits", "--stop-timeout=1s"]].concat(),
+        &script,
+    );
+
+    let _ = shop.world.warren_line("service update report --env TABLE=hitz").succeeded();
+    for (service, chain) in [("report", json!(["report"])), ("db", json!(["db", "report"]))] {
+        until(&format!("why {service} blames the release"), || {
+            let why: Value =
+                serde_json::from_str(&shop.world.warren_line(&format!("why {service} --format json")).succeeded())
+                    .ok()?;
+            let cause = &why["services"][0]["cause"];
+            (cause["chain"] == chain && cause["changes"][0]["undo"] == "warren service rollback report").then_some(())
+        });
+    }
+}
+
+#[test]
 fn containers_near_their_limits_are_named() {
     let world = World::with_warren("limits");
     let script = "head -c 61m /dev/zero >/dev/shm/full

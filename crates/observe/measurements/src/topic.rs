@@ -18,7 +18,7 @@ pub const UNANSWERED: &str = "unanswered";
 pub const MAYBE_UNANSWERED: &str = "maybe_unanswered";
 /// How the fault of errors begins with which a server refuses further clients.
 pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
-/// The same for errors that a client can bring about by what it sends.
+/// How the faults of those errors begin that a client can bring about by what it sends.
 pub const WRONG_REQUESTS: [&str; 9] = [
     "login not allowed",
     "no access to the database",

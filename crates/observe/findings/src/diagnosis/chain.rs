@@ -188,8 +188,10 @@ impl<'a> Chain<'a> {
         {
             self.suspect = Some(Suspect::sole(edge, Manner::Fails, self.harm.from));
             self.services.push(edge.client.name);
-            // The client's own chain has the incident, which would otherwise count these failures twice.
-            self.is_incident = false;
+            // Then the client's own chain tells it better, and an incident would count these failures twice.
+            if view.symptom(edge.client).is_some_and(|symptom| symptom.fault.is_incident()) {
+                (self.is_noticeable, self.is_incident) = (false, false);
+            }
         }
     }
 

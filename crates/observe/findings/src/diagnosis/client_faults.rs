@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     clock::{STEP, Seconds},
+    evidence::Evidence,
     signals::{Departure, Measure},
 };
 
@@ -66,7 +67,7 @@ impl<'a> Edge<'a> {
         self.outage(view).is_some_and(is_total) && self.is_peer_well(view, harm)
     }
 
-    /// Whether it has about all the failures that its peer counts.
+    /// Whether its peer counts no failures besides its own.
     pub(super) fn fails_alone(self, view: View<'a>, harm: Harm) -> bool {
         let served = self.peer(view).and_then(|peer| peer.signals.get(Measure::Served, ""));
         served.is_none_or(|served| served.since(harm.from).failed <= OTHERS_FAIL * self.track.since(harm.from).failed)
@@ -83,14 +84,12 @@ impl<'a> Edge<'a> {
             return false;
         };
 
-        // A table can also be dropped a minute after a good release.
-        let evidence = view.evidence;
-        let (deployed_at, ready_since) =
-            (evidence.deployed_at.get(self.client.name), evidence.ready_since.get(self.client.name));
-        let has_release_worked = ready_since.is_some_and(|since| {
-            Some(since) >= deployed_at && since + i64::from(COINCIDENT) < evidence.unix_time(onset)
-        });
-        self.follows_deployment(view, onset) && !has_release_worked && self.fails_alone(view, harm)
+        // A table can also be dropped a minute after a good release. While old containers remain, the time at which the
+        // first new one became ready is not known.
+        let Evidence { deployed_at, ready_since, .. } = view.evidence;
+        let began = deployed_at.get(self.client.name).max(ready_since.get(self.client.name));
+        let is_prompt = began.is_some_and(|began| view.evidence.unix_time(onset) <= began + i64::from(COINCIDENT));
+        is_prompt && self.follows_deployment(view, onset) && self.fails_alone(view, harm)
     }
 
     fn was_peer_ready(self, view: View<'a>, harm: Harm) -> bool {

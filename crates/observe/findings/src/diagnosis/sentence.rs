@@ -65,6 +65,10 @@ struct Ending {
 pub(super) fn cause(view: View<'_>, path: &[&str], chain: &Chain<'_>) -> v1::RootCause {
     let sentence = Sentence { view, start: path[0], chain };
     let mut names = Vec::from_iter(path.iter().chain(&chain.services[1..]).map(|name| sentence.name(name)));
+    // A chain that has turned to a client may lead back to a service on the path.
+    if let Some(first) = names.iter().position(|name| Some(name) == names.last()).filter(|first| *first < path.len()) {
+        names.truncate(first + 1);
+    }
     if let Some(suspect) = chain.suspect
         && chain.culprit(view).is_none()
         && let Some(last) = names.last_mut()

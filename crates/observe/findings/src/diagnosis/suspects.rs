@@ -7,6 +7,8 @@
 //! Three kinds of trouble leave no failures in the counts of an edge, and are recognised by other signs: calls that
 //! hang, calls that are rejected, and calls that the client gives up early.
 
+use std::ops::Range;
+
 use warren_measurements::{
     limits::{COINCIDENT, MOST, SEVERAL},
     topic::{MAYBE_UNANSWERED, UNANSWERED},
@@ -252,14 +254,17 @@ impl<'a> Edge<'a> {
     /// Whether it was unusual while its client was still well. A fault that grows, as with each container of a rollout, has the
     /// onset of its latest level.
     fn is_older(self, view: View<'a>, harm: Harm) -> bool {
-        let began_earlier = |departure: Departure| departure.onset + COINCIDENT < harm.began;
-        let was_client_failing = || {
+        let Some(Departure { onset, .. }) = view.departure(self.track) else { return false };
+        let was_client_failing = |times: Range<Seconds>| {
             let Some(served) = self.client.signals.get(Measure::Served, "") else { return false };
             let unusual = unusual_from(view.usual(served).unwrap_or_default().failed_share);
-            let before = served.sum(harm.began.saturating_sub(ROUND)..harm.began);
-            before.failed >= SEVERAL as f32 && before.failed_share() >= unusual
+            let counts = served.sum(times);
+            counts.failed >= SEVERAL as f32 && counts.failed_share() >= unusual
         };
-        view.departure(self.track).is_some_and(began_earlier) && !was_client_failing()
+        let has_client_failed_with_it = || {
+            was_client_failing(onset..onset + ROUND) && was_client_failing(harm.began.saturating_sub(ROUND)..harm.began)
+        };
+        onset + COINCIDENT < harm.began && !has_client_failed_with_it()
     }
 
     /// Whether about as many calls have begun to be rejected as requests of the client have begun to fail.

@@ -530,28 +530,48 @@ fn a_client_is_blamed_for_the_bad_statements_of_its_release_also_by_the_database
     };
     // Its old containers are gone, or still there.
     assert_eq!(
-        [blamed("unknown table", 55, 58, "ok"), blamed("syntax error", 20, -600, "ok")],
+        [blamed("unknown table", 55, 58, "ok"), blamed("syntax error", 50, -600, "ok")],
         [["api", "db > api"]; 2]
     );
 
     let others_fail = blamed("unknown table", 55, 58, "failed");
-    let release_has_worked = blamed("unknown table", 0, 5, "ok");
-    assert_eq!([others_fail, release_has_worked, blamed("disk full", 55, 58, "ok")], [["api > db", "db"]; 3]);
+    let [worked, works_beside_old] = [5, -600].map(|ready_since| blamed("unknown table", 0, ready_since, "ok"));
+    assert_eq!([others_fail, worked, works_beside_old, blamed("disk full", 55, 58, "ok")], [["api > db", "db"]; 4]);
 }
 
 #[test]
-fn a_fault_that_grows_with_a_rollout_keeps_the_cause_of_its_first_half() {
-    let mut shop = Shop::new(2).run(60, &WELL);
-    let half = [API_FAILS[0], WELL[0], WELL[1]];
-    for calls in [&half[..], &[API_FAILS[0]; 2]] {
-        for _ in 0..10 {
-            let refused = if calls.len() == half.len() { 16 } else { 32 };
-            shop.count("api", &counter("tcp_connects", &[("peer", "db"), ("result", "refused")], refused));
-            shop = shop.run(2, calls);
-        }
+fn a_database_keeps_the_incident_of_a_worker_whose_release_has_some_bad_statements() {
+    let good = ("worker", "db", "redis", "ok", 5);
+    let mut shop = Shop::new(2).run(60, &[good; 3]);
+    for _ in 0..10 {
+        let labels = [("peer", "db"), ("code", "1054"), ("meaning", "unknown column")];
+        shop.count("worker", &counter("tcp_request_errors", &labels, 16));
+        shop = shop.run(2, &[good, good, ("worker", "db", "redis", "failed", 5)]);
     }
+    let deployed_at = [("worker".to_owned(), 58)].into();
+    let evidence = Evidence { ready_since: [("db".to_owned(), 0)].into(), deployed_at, ..shop.evidence() };
+    let diagnosis = Diagnosis::new(&evidence, None);
+    assert!(diagnosis.troubled().any(|(_, incident_at)| incident_at.is_some()));
+    let chains = ["worker", "db"].map(|service| diagnosis.cause(service).unwrap().chain.join(" > "));
+    assert_eq!(chains, ["worker", "db > worker"]);
+}
+
+#[test]
+fn a_fault_that_grows_with_a_rollout_keeps_the_cause_of_its_first_half_but_gets_no_earlier_one() {
+    let why = |harmless_steps| {
+        let mut shop = Shop::new(2).run(60, &WELL);
+        let (well, half, all) = ([WELL[0]; 2], [API_FAILS[0], WELL[0]], [API_FAILS[0]; 2]);
+        for (steps, refused, calls) in [(harmless_steps, 16, well), (10, 16, half), (10, 32, all)] {
+            for _ in 0..steps {
+                shop.count("api", &counter("tcp_connects", &[("peer", "db"), ("result", "refused")], refused));
+                shop = shop.run(2, &calls);
+            }
+        }
+        shop.why()
+    };
     assert_eq!(
-        shop.why(),
+        why(0),
         "api fails 100 % of its requests since 00:01:20 UTC because 100 % of api's connections to db are refused"
     );
+    assert!(why(20).starts_with("api fails 100 % of its requests since 00:02:00 UTC\n"), "{}", why(20));
 }
