@@ -196,9 +196,10 @@ fn a_release_with_a_bad_statement_is_blamed_and_not_its_database() {
     let _ = shop.world.warren_line("service update report --env TABLE=hitz").succeeded();
     for (service, chain) in [("report", json!(["report"])), ("db", json!(["db", "report"]))] {
         until(&format!("why {service} blames the release"), || {
-            let why: Value =
-                serde_json::from_str(&shop.world.warren_line(&format!("why {service} --format json")).succeeded())
-                    .ok()?;
+            let why: Value = serde_json::from_str(
+                &shop.world.warren_line(&format!("why {service} --findings --format json")).succeeded(),
+            )
+            .ok()?;
             let cause = &why["services"][0]["cause"];
             (cause["chain"] == chain && cause["changes"][0]["undo"] == "warren service rollback report").then_some(())
         });

@@ -2,7 +2,8 @@
 //!
 //! A chain begins at the service at which something shows. At each service, the [suspects](super::suspects) say where it
 //! goes on, and the harm at that edge is what the next service must account for. The service without a suspect is the
-//! culprit, and so is a host outside, or a client whose [own fault](super::client_faults) the failures are. With two suspects, the chain forks.
+//! culprit, and so is a host outside, or a client whose [own fault](super::client_faults) the failures are. With two
+//! suspects, the chain forks.
 //!
 //! ```text
 //! front: 40 failures  ->  calls to api: 40  ->  calls to db: 38  ->  db has no suspect

@@ -74,15 +74,7 @@ impl<'a> Edge<'a> {
     }
 
     fn has_wrong_requests(self, view: View<'a>, harm: Harm) -> bool {
-        let is_of_request = |reason: &str| WRONG_REQUESTS.iter().any(|wrong| reason.starts_with(wrong));
-        if self.measure != Measure::Calls
-            || !self.client.signals.reason(self.subject, harm.from).is_some_and(is_of_request)
-        {
-            return false;
-        }
-        let Some(Departure { onset, .. }) = view.failing_during(self.track, harm.departure()) else {
-            return false;
-        };
+        let Some(onset) = self.first_wrong_request(view, harm) else { return false };
 
         // A table can also be dropped a minute after a good release. While old containers remain, the time at which the
         // first new one became ready is not known.
@@ -90,6 +82,17 @@ impl<'a> Edge<'a> {
         let began = deployed_at.get(self.client.name).max(ready_since.get(self.client.name));
         let is_prompt = began.is_some_and(|began| view.evidence.unix_time(onset) <= began + i64::from(COINCIDENT));
         is_prompt && self.follows_deployment(view, onset) && self.fails_alone(view, harm)
+    }
+
+    /// Returns since when its calls fail, if their errors are such as a client can bring about.
+    fn first_wrong_request(self, view: View<'a>, harm: Harm) -> Option<Seconds> {
+        let Self { client, measure, subject, track } = self;
+        let reason = (measure == Measure::Calls).then(|| client.signals.reason(subject, harm.from))??;
+        WRONG_REQUESTS.iter().find(|wrong| reason.starts_with(*wrong))?;
+
+        // The onset is that of the latest level, and so moves with each container of a rollout.
+        let errors = client.signals.get(Measure::Reason, &format!("{subject} {reason}"))?;
+        Some(view.failing_during(track, harm.departure())?.onset.min(errors.steady_since))
     }
 
     fn was_peer_ready(self, view: View<'a>, harm: Harm) -> bool {

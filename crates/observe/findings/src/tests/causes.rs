@@ -575,3 +575,19 @@ fn a_fault_that_grows_with_a_rollout_keeps_the_cause_of_its_first_half_but_gets_
     );
     assert!(why(20).starts_with("api fails 100 % of its requests since 00:02:00 UTC\n"), "{}", why(20));
 }
+
+#[test]
+fn a_release_stays_the_culprit_when_its_last_old_container_is_gone() {
+    let (good, bad) = (("worker", "db", "redis", "ok", 5), ("worker", "db", "redis", "failed", 5));
+    let mut shop = Shop::new(2).run(60, &[good; 2]);
+    for (errors, calls) in [(16, [good, bad]), (32, [bad; 2])] {
+        for _ in 0..15 {
+            let labels = [("peer", "db"), ("code", "1054"), ("meaning", "unknown column")];
+            shop.count("worker", &counter("tcp_request_errors", &labels, errors));
+            shop = shop.run(2, &calls);
+        }
+    }
+    let ready_since = [("db".to_owned(), 0), ("worker".to_owned(), 59)].into();
+    let evidence = Evidence { ready_since, deployed_at: [("worker".to_owned(), 58)].into(), ..shop.evidence() };
+    assert_eq!(Diagnosis::new(&evidence, None).cause("worker").unwrap().chain, ["worker"]);
+}
