@@ -255,10 +255,15 @@ impl ServiceSignals {
 
     /// Returns the reason for which most of its failed calls to a peer have failed since a time, if that is known.
     pub(crate) fn reason(&self, peer: &str, since: Seconds) -> Option<&str> {
+        self.reason_with_track(peer, since).map(|(reason, _)| reason)
+    }
+
+    /// Returns that reason with the track that counts its errors.
+    pub(crate) fn reason_with_track(&self, peer: &str, since: Seconds) -> Option<(&str, &Track)> {
         let failed = self.get(Measure::Calls, peer)?.since(since).failed;
         self.all(Measure::Reason).find_map(|(subject, track)| {
             let reason = subject.strip_prefix(peer)?.strip_prefix(' ')?;
-            (track.since(since).failed > MOST * failed).then_some(reason)
+            (track.since(since).failed > MOST * failed).then_some((reason, track))
         })
     }
 

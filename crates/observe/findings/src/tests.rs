@@ -8,6 +8,7 @@ use std::{
 };
 
 use warren_histogram::Histogram;
+use warren_measurements::{Baselines, topic};
 use warren_proto::v1;
 use warren_telemetry::{Measurement, Series, exponential, table};
 
@@ -91,6 +92,13 @@ fn durations(metric: &str, labels: &[(&str, &str)], counts: &[(u32, u64)]) -> Se
         (0..*count).for_each(|_| histogram.observe(milliseconds * 1_000_000));
     }
     series(&format!("{metric}_duration_seconds"), labels, exponential(&histogram).into())
+}
+
+/// Adds all that a series has counted to a service's step.
+fn add_series(signals: &mut Signals, at: crate::clock::Seconds, service: &str, series: &Series) {
+    let topic = topic::Topic::new(topic::signal(series.metric).unwrap(), &series.labels);
+    let increase = Baselines::default().increase(series, true, Duration::ZERO).unwrap();
+    signals.of(service.to_owned()).add(at, topic.signal, &topic, &increase);
 }
 
 fn nxdomain(name: &str, count: u32) -> Series {

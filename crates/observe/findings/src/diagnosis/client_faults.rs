@@ -39,7 +39,7 @@ const OTHERS_FAIL: f32 = 1.5;
 /// Returns the calls to a server that account for its errors, if their client is to blame for them.
 pub(super) fn wrong_requests_to<'a>(view: View<'a>, server: Service<'a>, harm: Harm) -> Option<Edge<'a>> {
     let mut of_all_clients = view.services().filter(|client| client.name != server.name).flat_map(edges);
-    of_all_clients.find(|edge| edge.has_wrong_requests(view, harm) && edge.target(view) == Some(server.name))
+    of_all_clients.find(|edge| edge.target(view) == Some(server.name) && edge.has_wrong_requests(view, harm))
 }
 
 impl<'a> Edge<'a> {
@@ -87,11 +87,13 @@ impl<'a> Edge<'a> {
     /// Returns since when its calls fail, if their errors are such as a client can bring about.
     fn first_wrong_request(self, view: View<'a>, harm: Harm) -> Option<Seconds> {
         let Self { client, measure, subject, track } = self;
-        let reason = (measure == Measure::Calls).then(|| client.signals.reason(subject, harm.from))??;
+        if measure != Measure::Calls {
+            return None;
+        }
+        let (reason, errors) = client.signals.reason_with_track(subject, harm.from)?;
         WRONG_REQUESTS.iter().find(|wrong| reason.starts_with(*wrong))?;
 
         // The onset is that of the latest level, and so moves with each container of a rollout.
-        let errors = client.signals.get(Measure::Reason, &format!("{subject} {reason}"))?;
         Some(view.failing_during(track, harm.departure())?.onset.min(errors.steady_since))
     }
 

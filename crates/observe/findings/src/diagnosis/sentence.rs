@@ -324,17 +324,21 @@ impl Sentence<'_> {
 
     /// Says that handshakes take about as long as the slow calls. The kernels answer them, so the time is lost on the way.
     fn slow_network(&self, suspect: Suspect<'_>) -> Option<String> {
+        if suspect.manner != Manner::IsSlow {
+            return None;
+        }
         let Self { view, chain, .. } = *self;
         let Edge { client, subject, .. } = suspect.edge;
         let connects = client.signals.get(Measure::Connects, subject)?;
         let handshakes = connects.since(view.slow_since(connects)?.onset);
 
-        let explains_delay = suspect.manner == Manner::IsSlow
-            && handshakes.mean() >= MIN_PORTION_OF_HANDSHAKE * suspect.figures(view, chain.departure).mean();
+        if handshakes.mean() < MIN_PORTION_OF_HANDSHAKE * suspect.figures(view, chain.departure).mean() {
+            return None;
+        }
+
         // A full accept queue delays them too.
         let is_on_the_way = suspect.edge.is_peer_well(view, chain.harm) && self.is_peer_sound(suspect);
-        (explains_delay && is_on_the_way)
-            .then(|| format!("the network is slow: handshakes take {}", self.time(connects, handshakes)))
+        is_on_the_way.then(|| format!("the network is slow: handshakes take {}", self.time(connects, handshakes)))
     }
 
     fn wrong_port(&self, Suspect { edge, .. }: Suspect<'_>) -> Option<String> {

@@ -138,24 +138,29 @@ impl<'a> Routes<'a> {
     /// Returns the peers of a service whose long calls may be polls.
     fn polled_peers<'s>(&self, client: &'s ServiceSignals, now: Seconds) -> Vec<&'s str> {
         let calls = client.all(Measure::Calls).map(|(peer, track)| (peer, track.whole(window(now))));
-        let mut calls = Vec::from_iter(calls.filter(|(_, own)| own.long > 0.0));
+        let calls = calls.filter(|(_, own)| own.long > 0.0);
 
-        let [polls, of_quick] = [&self.polled, &self.quick].map(|routes| sum(routes, window(now)));
-        let take_as_long = |own: Counts| self.unlikeness(own, now) <= (MARGIN - 1.0) * own.long_seconds / own.long;
-        let accounted_for: f32 = calls.iter().filter(|(_, own)| take_as_long(*own)).map(|(_, own)| own.long).sum();
-
+        let of_quick = sum(&self.quick, window(now));
         let is_in_trouble = of_quick.long + of_quick.unanswered >= SEVERAL as f32;
-        if is_in_trouble && accounted_for >= MOST * polls.long {
-            calls.retain(|(_, own)| take_as_long(*own) || are_few(own.long, polls.long - accounted_for));
+        if !is_in_trouble {
+            return Vec::from_iter(calls.map(|(peer, _)| peer));
         }
-        Vec::from_iter(calls.into_iter().map(|(peer, _)| peer))
+
+        let take_as_long = |own: Counts| self.unlikeness(own, now) <= (MARGIN - 1.0) * own.long_seconds / own.long;
+        let (alike, mut unlike): (Vec<_>, Vec<_>) = calls.partition(|(_, own)| take_as_long(*own));
+        let polls = sum(&self.polled, window(now)).long;
+        let accounted_for: f32 = alike.iter().map(|(_, own)| own.long).sum();
+        if accounted_for >= MOST * polls {
+            unlike.retain(|(_, own)| are_few(own.long, polls - accounted_for));
+        }
+        Vec::from_iter(alike.into_iter().chain(unlike).map(|(peer, _)| peer))
     }
 
     /// Returns how far the mean time of some long operations is from that of all polls, or of those of one route.
     fn unlikeness(&self, own: Counts, now: Seconds) -> f32 {
-        let of_all = distance(own, sum(&self.polled, window(now)));
-        let routes = self.polled.iter().map(|route| route.sum(window(now))).filter(|route| route.long > 0.0);
-        routes.map(|route| distance(own, route)).fold(of_all, f32::min)
+        let routes = Vec::from_iter(self.polled.iter().map(|route| route.sum(window(now))));
+        let of_all = distance(own, routes.iter().copied().sum());
+        routes.into_iter().filter(|route| route.long > 0.0).map(|route| distance(own, route)).fold(of_all, f32::min)
     }
 
     /// Returns what a signal is read without, if it has long operations.

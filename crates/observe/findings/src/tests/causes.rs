@@ -1,6 +1,5 @@
 //! Causes over times that are too long to plant, in a shop whose services each get 8 requests a second.
 
-use warren_measurements::{Baselines, topic};
 
 use super::*;
 
@@ -83,9 +82,7 @@ impl Shop {
 
     /// Adds a series to the current step.
     fn count(&mut self, service: &str, series: &Series) {
-        let topic = topic::Topic::new(topic::signal(series.metric).unwrap(), &series.labels);
-        let increase = Baselines::default().increase(series, true, Duration::ZERO).unwrap();
-        self.signals.of(service.to_owned()).add(self.now, topic.signal, &topic, &increase);
+        add_series(&mut self.signals, self.now, service, series);
     }
 
     fn evidence(&self) -> Evidence<'_> {
@@ -425,10 +422,8 @@ fn a_server_that_admits_no_more_clients_is_told_with_its_code_and_the_client_tha
     let mut shop = Shop::new(2).run(60, &[WELL[0], WELL[1], ("reports", "db", "redis", "ok", 5)]);
     let labels = [("peer", "db"), ("code", "1040"), ("meaning", topic::TOO_MANY_CONNECTIONS)];
     let errors = counter("tcp_request_errors", &labels, 16);
-    let increase = Baselines::default().increase(&errors, true, Duration::ZERO).unwrap();
     for _ in 0..10 {
-        let topic = topic::Topic::new(v1::ActivitySignal::CallErrors, &errors.labels);
-        shop.signals.of("api".to_owned()).add(shop.now, topic.signal, &topic, &increase);
+        shop.count("api", &errors);
         shop = shop.run(2, &DB_FAILS);
     }
 

@@ -1,6 +1,5 @@
 //! A site whose ingress sends all requests to `web`, which passes them on to `api` or another peer.
 
-use warren_measurements::{Baselines, topic};
 
 use super::*;
 
@@ -105,10 +104,7 @@ impl Site {
     }
 
     fn report(&mut self, service: &str, series: &Series) {
-        let signal = topic::signal(series.metric).unwrap();
-        let increase = Baselines::default().increase(series, true, Duration::ZERO).unwrap();
-        let topic = topic::Topic::new(signal, &series.labels);
-        self.signals.of(service.to_owned()).add(self.now, signal, &topic, &increase);
+        add_series(&mut self.signals, self.now, service, series);
     }
 
     fn evidence(&self) -> Evidence<'_> {
