@@ -5,6 +5,7 @@ mod backups;
 pub mod details;
 mod exec;
 pub mod fields;
+mod following;
 pub mod legacy;
 mod objects;
 pub mod redaction;

@@ -482,6 +482,7 @@ impl Session<'_> {
             conditions: self.options.conditions.holding(std::time::Instant::now()),
             listeners: self.options.network.listeners(),
             overlay: self.options.network.overlay_report(),
+            reach: Some(self.options.network.reach()),
             lacks_restic: !warren_restic::is_installed(),
         }
     }

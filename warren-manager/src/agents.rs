@@ -347,7 +347,7 @@ impl Dispatcher {
             ..Default::default()
         }));
         self.liveness.set_listeners(node, &report.listeners);
-        self.liveness.set_overlay(node, report.overlay.unwrap_or_default());
+        self.liveness.set_overlay(node, report.overlay.unwrap_or_default(), report.reach);
         self.liveness.set_conditions(node, report.conditions, self.store.now());
     }
 

@@ -110,9 +110,10 @@ impl<'a> Review<'a> {
             Change::PutSecret { secret, .. } => self.value(&secret.stack, secret.kind, &secret.name),
             Change::DeleteSecret { id } | Change::Stack(_, StackChange::Retire(id)) => self.delete_value(id),
             Change::Stack(stack, StackChange::RestoreValue { kind, name, .. }) => self.value(stack, *kind, name),
-            Change::Stack(stack, StackChange::Record(_) | StackChange::Forget | StackChange::SetOrigin(_)) => {
-                check_stack(self.grant, stack)
-            }
+            Change::Stack(
+                stack,
+                StackChange::Record(_) | StackChange::Forget | StackChange::SetOrigin(_) | StackChange::SetSource(_),
+            ) => check_stack(self.grant, stack),
             Change::MarkApplied(ids) => ids.iter().try_for_each(|id| self.owns_object(id)),
 
             Change::Backup(BackupChange::Mounts(MountChange::Abandon(key))) => check_stack(self.grant, &stack_of(key)),

@@ -29,6 +29,7 @@ use crate::{
         samples::SampleCollector,
         scaling::ScalingLoop,
         scheduler::Explanations,
+        tags::TagLoop,
         verdict::Verdicts,
     },
     faults,
@@ -253,6 +254,7 @@ impl Core {
             notifications: notifications.clone(),
             memory: ProblemMemory::default(),
         };
+        let tags = TagLoop { admission: admission.clone(), memory: problems.memory.clone() };
         let monitor = Monitor::new(problems.clone(), findings.clone(), meters);
 
         let context = Context {
@@ -284,6 +286,7 @@ impl Core {
         };
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(draining)));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(scaling.run(leads.clone()))));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(tags.run(leads.clone()))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(collector.run(leads))));
         let controller = Controller::new(
             store.clone(),

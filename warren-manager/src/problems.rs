@@ -91,6 +91,7 @@ impl ProblemSources {
             survey,
             blobs: memory.blobs().as_deref(),
             failing_notifiers: &notifications.failing(state),
+            tag_obstacle: &|service| memory.tags(|watch| watch.obstacle(state, service)),
             ingress_faults: &|ingress| faults::of(ingress, state, liveness, vault, now),
             certificate_faults: &|certificate| faults::of_certificate(certificate, state, vault, now),
         })

@@ -228,6 +228,7 @@ struct NetworkState {
     blocked: firewall::Blocked,
     /// The other nodes that the overlay does not reach.
     broken_paths: Vec<v1::BrokenPath>,
+    reach: v1::OverlayReach,
     /// Ports on which the node's own processes listen.
     listeners: Vec<v1::NodeListener>,
     /// Ids of the sleeping services whose clients the managers have not heard of.
@@ -406,6 +407,11 @@ impl Network {
             advice: changing.blocked.overlay_advice.clone(),
         };
         (!changing.broken_paths.is_empty()).then(report)
+    }
+
+    /// Returns which other nodes the overlay is known to reach.
+    pub fn reach(&self) -> v1::OverlayReach {
+        self.changing().reach.clone()
     }
 
     /// Describes the ports of a service that cannot be published on this node; empty if there are none.

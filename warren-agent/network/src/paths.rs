@@ -27,6 +27,8 @@ struct PathCounts {
     missed: u32,
     /// Large pings in a row that were lost while a small one was answered.
     missed_large: u32,
+    /// Whether it has ever answered a large ping, or something else than a ping.
+    is_proved: bool,
 }
 
 /// The paths to other nodes, by their address in the overlay.
@@ -69,6 +71,7 @@ impl Paths {
             }
             if large.answered.contains(peer) {
                 counts.missed_large = 0;
+                counts.is_proved = true;
             }
         }
     }
@@ -81,15 +84,26 @@ impl Paths {
 
     /// Records that a peer has answered something else than a ping.
     pub(super) fn acquit(&mut self, peer: Ipv4Addr) {
-        self.0.remove(&peer);
+        self.0.insert(peer, PathCounts { is_proved: true, ..PathCounts::default() });
+    }
+
+    /// Whether the path to a peer has been seen to work, and is not broken now.
+    pub(super) fn works(&self, peer: Ipv4Addr) -> bool {
+        self.0.get(&peer).is_some_and(|counts| counts.is_proved && counts.breakage().is_none())
     }
 
     pub(super) fn broken(&self) -> impl Iterator<Item = (Ipv4Addr, Breakage)> {
-        self.0.iter().filter_map(|(peer, counts)| match counts {
-            PathCounts { missed: BROKEN_AFTER.., .. } => Some((*peer, Breakage::AllPackets)),
-            PathCounts { missed_large: BROKEN_AFTER.., .. } => Some((*peer, Breakage::LargePackets)),
+        self.0.iter().filter_map(|(peer, counts)| Some((*peer, counts.breakage()?)))
+    }
+}
+
+impl PathCounts {
+    fn breakage(&self) -> Option<Breakage> {
+        match self {
+            Self { missed: BROKEN_AFTER.., .. } => Some(Breakage::AllPackets),
+            Self { missed_large: BROKEN_AFTER.., .. } => Some(Breakage::LargePackets),
             _ => None,
-        })
+        }
     }
 }
 
@@ -107,6 +121,7 @@ mod tests {
             for _ in 0..LARGE_EVERY + BROKEN_AFTER {
                 paths.record(&echoes(peers.clone(), small_pass), &echoes(paths.due_for_large(&peers), large_pass));
             }
+            assert_eq!(peers.iter().all(|peer| paths.works(*peer)), small_pass && large_pass);
             paths.broken().next().map(|(_, breakage)| breakage)
         };
         assert_eq!(after_rounds(false, false), Some(Breakage::AllPackets));

@@ -100,6 +100,9 @@ impl Network {
             Some(v1::BrokenPath { node_id: detector.node_id(peer)?.to_owned(), lost_size })
         });
         changing.broken_paths = broken.collect();
+
+        let unreached = detector.peers().filter(|(peer, _)| !paths.works(*peer)).map(|(_, id)| id.to_owned());
+        changing.reach = v1::OverlayReach { peers: detector.peers().len() as u32, unreached: unreached.collect() };
     }
 }
 

@@ -138,6 +138,11 @@ impl Detector {
         self.peers.get(&address).map(|peer| peer.node_id.as_str())
     }
 
+    /// Returns the address and the id of each watched node.
+    pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = (Ipv4Addr, &str)> {
+        self.peers.iter().map(|(address, peer)| (*address, peer.node_id.as_str()))
+    }
+
     /// Whether there is no peer to watch.
     pub(super) fn is_idle(&self) -> bool {
         self.peers.is_empty()

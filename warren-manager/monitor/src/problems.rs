@@ -14,6 +14,7 @@
 
 mod backups;
 mod blobs;
+mod following;
 mod kind;
 mod managers;
 mod measurements;
@@ -29,7 +30,7 @@ mod tests;
 use std::time::Duration;
 
 use warren_manager_planner::Health;
-use warren_manager_state::{Ingress, State, TlsCertificate, clock::Timestamp, ids::NodeId};
+use warren_manager_state::{Ingress, Service, State, TlsCertificate, clock::Timestamp, ids::NodeId};
 use warren_proto::v1;
 
 use self::section::Section;
@@ -65,6 +66,8 @@ pub struct Observations<'a> {
     pub blobs: Option<&'a BlobSurvey>,
     /// The names of the notifiers whose last message was not delivered.
     pub failing_notifiers: &'a [String],
+    /// Says why a service with `followImage` does not get what its tag names.
+    pub tag_obstacle: &'a dyn Fn(&Service) -> Option<String>,
     /// Returns what is wrong with an ingress. That takes its secrets, which only the manager can open.
     pub ingress_faults: &'a dyn Fn(&Ingress) -> ServingFaults,
     /// The same for a certificate.
@@ -93,6 +96,7 @@ impl Observations<'_> {
             problems.extend(blobs.problems.iter().filter(is_own).cloned());
         }
         problems.extend(backups::problems(self.state, scope, self.now));
+        problems.extend(following::problems(self.state, scope, self.tag_obstacle));
 
         problem::sort(&mut problems);
         v1::ListProblemsResponse { problems, incomplete }

@@ -4,7 +4,7 @@
 //! [`reconciler`] has `updater` move a service's deployment (ADR 39) and `slots` replace its containers, or [`jobs`]
 //! plan a job's runs (ADR 42). [`verdict`] compares revisions (ADR 40). [`scheduler`] places containers, with one
 //! writer of a volume after another (ADR 48), and rebalances them (ADR 31). [`autoscaler`] decides how many replicas
-//! there are, and when a service sleeps (ADR 71).
+//! there are, and when a service sleeps (ADR 71). [`tags`] decides when a service follows its tag (ADR 78).
 
 pub mod autoscaler;
 mod condition;
@@ -19,6 +19,7 @@ pub mod schedule;
 pub mod scheduler;
 mod slots;
 pub mod status;
+pub mod tags;
 mod updater;
 pub mod verdict;
 mod view;

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::{sync::Mutex as AsyncMutex, time::Instant};
 use warren_image::Declarations;
-use warren_registry::{Credentials, Error, Registries};
+use warren_registry::{Credentials, Error, Polled, Registries};
 use warren_spec::{ImageName, Reference};
 
 use crate::blobs::documents;
@@ -39,6 +39,15 @@ pub trait DigestResolver: Send + Sync + fmt::Debug + 'static {
     ///
     /// Also if no registry could be reached.
     async fn required_digest(&self, image: &ImageName, credentials: &Credentials) -> Result<String, Error>;
+
+    /// Asks for the digest once, for a caller that will ask again.
+    ///
+    /// # Errors
+    ///
+    /// Also if no registry could be reached.
+    async fn poll(&self, image: &ImageName, credentials: &Credentials) -> Result<Polled, Error> {
+        self.required_digest(image, credentials).await.map(Polled::Digest)
+    }
 
     /// Returns the digest, and what the image declares for an architecture.
     ///
@@ -168,6 +177,10 @@ impl DigestResolver for RegistryResolver {
             let why = format!("no digest in {} s", MAX_WAIT_REQUIRED.as_secs());
             Err(Error::Unavailable { registry: image.registry().to_owned(), why })
         })
+    }
+
+    async fn poll(&self, image: &ImageName, credentials: &Credentials) -> Result<Polled, Error> {
+        self.registries.poll(image, credentials).await
     }
 
     async fn inspect(

@@ -131,6 +131,7 @@ impl cluster_server::Cluster for ClusterApi {
             locked: state.cluster().is_some_and(|cluster| cluster.lock.is_some()),
             rotation: rotation(&state),
             schema: state.schema(),
+            networks: state.cluster().iter().flat_map(|it| it.network.prefixes()).map(|it| it.to_string()).collect(),
         }))
     }
 

@@ -44,7 +44,8 @@ impl Nodes {
 
     fn shown(&self, node: &Node, state: &State) -> v1::Node {
         let conditions = self.context.liveness.conditions(&node.id);
-        convert::node(node, state, self.context.liveness.standing(&node.id), &conditions)
+        let shown = convert::node(node, state, self.context.liveness.standing(&node.id), &conditions);
+        v1::Node { reach: self.context.liveness.reach(&node.id), ..shown }
     }
 
     /// Checks that a node, which has been called `before` so far, may have this hostname.

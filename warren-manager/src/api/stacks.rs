@@ -60,6 +60,15 @@ fn pruning(request: &v1::ApplyRequest) -> Result<Option<Deletion>, Invalid> {
     Ok(request.prune.then_some(Deletion { volumes: request.prune_volumes, keeps_values: true }))
 }
 
+/// Returns what the history is to say about an apply of the current caller.
+fn revision_source(change: Option<&v1::SourceChange>) -> RevisionSource {
+    let actor = Caller::current().map(|caller| caller.actor());
+    match change.and_then(|change| change.source.as_ref()?.commit.clone()) {
+        Some(commit) => RevisionSource::Commit(actor, commit),
+        None => RevisionSource::Apply(actor),
+    }
+}
+
 /// Deletes all of these objects, or fails if one is still in use.
 fn delete_all(planner: &mut Planner<'_>, names: Vec<ObjectName>, volumes: bool) -> Result<(), Error> {
     planner
@@ -90,6 +99,7 @@ impl Stacks {
             objects: objects.iter().copied().map(name_of).collect(),
             status: Some(sum),
             updated_at: objects.iter().map(|object| object.updated_at()).max().map(Timestamp::to_proto),
+            source: state.stack_source(stack),
         }
     }
 }
@@ -113,7 +123,8 @@ impl stacks_server::Stacks for Stacks {
             planner.recreate(&request.recreate);
             violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;
             let own = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
-            planner.record(own, RevisionSource::Apply(Caller::current().map(|caller| caller.actor())));
+            planner.record(own, revision_source(request.source.as_ref()));
+            request.source.iter().try_for_each(|change| planner.set_source(change))?;
             request.origin.iter().try_for_each(|origin| planner.set_origin(origin))?;
             planner.start_ended(|index| request.start_ended && !matches!(objects[index], Spec::External(_)))
         };

@@ -47,6 +47,7 @@ pub(super) fn check_service(
         lost_after: _,
         drain_delay: _,
         update_config: _,
+        follow_image: _,
     } = &**spec;
     for (i, port) in ports.iter().enumerate() {
         check_port(state, stack, port).map_err(|denial| denial.at(format!("spec.ports[{i}].host_port")))?;

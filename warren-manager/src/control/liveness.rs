@@ -243,9 +243,14 @@ impl Liveness {
         self.heartbeats().conditions.entry(node.clone()).or_default().set_listeners(listeners);
     }
 
-    /// Replaces the paths through the overlay that a node finds broken.
-    pub(crate) fn set_overlay(&self, node: &NodeId, report: v1::OverlayReport) {
-        self.heartbeats().conditions.entry(node.clone()).or_default().set_overlay(report);
+    /// Replaces the paths through the overlay that a node finds broken, and those that it has proved.
+    pub(crate) fn set_overlay(&self, node: &NodeId, report: v1::OverlayReport, reach: Option<v1::OverlayReach>) {
+        self.heartbeats().conditions.entry(node.clone()).or_default().set_overlay(report, reach);
+    }
+
+    /// Returns which other nodes a node has last reported to reach.
+    pub(crate) fn reach(&self, node: &NodeId) -> Option<v1::OverlayReach> {
+        self.heartbeats().conditions.get(node)?.reach.clone()
     }
 
     /// Returns a node's broken paths to the nodes that send heartbeats. A lost machine misses two of these before its

@@ -369,6 +369,7 @@ pub(crate) fn node(node: &Node, state: &State, standing: Standing, conditions: &
         }),
         status: status.into(),
         status_message,
+        reach: None,
         reserved: Some(reserved.into()),
         containers,
         subnets: text(state.subnets_of(node)),

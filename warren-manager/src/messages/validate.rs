@@ -4,6 +4,7 @@ mod autoscale;
 mod backup;
 mod certificate;
 mod container;
+pub(crate) mod following;
 mod health;
 mod ingress;
 mod job;
@@ -219,6 +220,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     faults.take(network::check(&spec));
     faults.take(spec.backup.iter_mut().try_for_each(backup::config));
     faults.take(autoscale::check(&mut spec));
+    faults.take(following::follow_image(&mut spec));
     faults.end()?;
     with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))
 }

@@ -9,6 +9,7 @@ use warren_manager_monitor::{
     causes::LogLines,
     problems::{BlobSurvey, CommitWatch, FirstSeen, Quorum},
 };
+use warren_manager_planner::tags::TagWatch;
 use warren_proto::v1::{self, Problem};
 
 use crate::clock::Timestamp;
@@ -24,6 +25,7 @@ struct Remembered {
     findings: Arc<[v1::ServiceFindings]>,
     log_lines: Arc<LogLines>,
     blobs: Option<Arc<BlobSurvey>>,
+    tags: TagWatch,
     has_reader: bool,
 }
 
@@ -76,6 +78,11 @@ impl ProblemMemory {
 
     pub(super) fn set_blobs(&self, blobs: Option<BlobSurvey>) {
         self.lock().blobs = blobs.map(Arc::new);
+    }
+
+    /// Reads or changes what registries have answered about followed tags.
+    pub(crate) fn tags<T>(&self, access: impl FnOnce(&mut TagWatch) -> T) -> T {
+        access(&mut self.lock().tags)
     }
 
     pub(crate) fn note_reader(&self) {

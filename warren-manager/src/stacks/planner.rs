@@ -25,10 +25,10 @@ use crate::{
         volumes::new_volume,
     },
     error::Error,
-    messages::validate::Invalid,
+    messages::validate::{self, Invalid},
     state::{
-        Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, SCHEMA_19, StackChange, State,
-        WrittenCopy,
+        Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, SCHEMA_19, SCHEMA_20, StackChange,
+        State, WrittenCopy,
     },
 };
 
@@ -153,6 +153,22 @@ impl<'a> Planner<'a> {
         }
         if self.before.schema() >= SCHEMA_19 && self.before.stack_origin(self.stack) != Some(origin) {
             self.changes.push(self.of_stack(StackChange::SetOrigin(origin.clone())));
+        }
+        Ok(())
+    }
+
+    /// Records the commit that the stack is at, unless that is known and nothing changes. After [`Self::record`].
+    pub(crate) fn set_source(&mut self, change: &v1::SourceChange) -> Result<(), Error> {
+        if self.before.schema() < SCHEMA_20 {
+            return Err(Invalid::unsupported("source").into());
+        }
+        let source = validate::following::stack_source(change)?;
+        let current = self.before.stack_source(self.stack);
+        if current != change.expected {
+            return Err(Rejection::Conflict(format!("the source of stack {}", self.stack)).into());
+        }
+        if !self.changes.is_empty() || current.as_ref() != Some(&source) {
+            self.changes.push(self.of_stack(StackChange::SetSource(Box::new(source))));
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ mod dependencies;
 mod deployments;
 mod entry;
 mod events;
+mod following;
 mod grants;
 pub mod ids;
 mod images;
@@ -194,6 +195,11 @@ pub struct State {
     stack_histories: OrdMap<Stack, Vec<Arc<StackRevision>>>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     stack_origins: OrdMap<Stack, warren_proto::v1::StackOrigin>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    followed_commits: OrdMap<Stack, following::FollowedCommit>,
+    /// Of services that follow their tag, the latest first.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    rolled_back_images: OrdMap<ServiceId, Vec<String>>,
     /// Values of secrets and configs that only revisions still need.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     earlier_values: values::EarlierValues,
@@ -274,7 +280,8 @@ impl Default for Schema {
 
 /// Newest schema of states and transactions.
 pub const SCHEMA: u32 = SCHEMA_20;
-/// Schema of the release 0.3.0: probation of deployments, uptime checks, and notifiers without log lines.
+/// Schema of the release 0.3.0: probation of deployments, uptime checks, notifiers without log lines, and followed
+/// branches and tags.
 pub const SCHEMA_20: u32 = 20;
 /// Schema of the release 0.2.0: autoscaling, incidents and backups of mounts.
 pub const SCHEMA_19: u32 = 19;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use warren_proto::v1::{JobRunState, ObjectKind, SecretKind, StackOrigin};
+use warren_proto::v1::{Commit, JobRunState, ObjectKind, SecretKind, StackOrigin, StackSource};
 use warren_spec::Stack;
 
 use super::{
@@ -36,6 +36,8 @@ pub enum StackChange {
     Forget,
     /// Records where its files are.
     SetOrigin(StackOrigin),
+    /// Records the commit that it is at now, or that could not be deployed.
+    SetSource(Box<StackSource>),
 }
 
 /// What has made a revision of a stack.
@@ -47,6 +49,8 @@ pub enum RevisionSource {
     Apply(Option<Actor>),
     /// A rollback to the revision with this number.
     Rollback(Option<Actor>, u64),
+    /// An apply of a followed branch.
+    Commit(Option<Actor>, Commit),
 }
 
 /// A revision of a stack.
@@ -196,12 +200,14 @@ impl State {
             }
             StackChange::Forget => drop(self.stack_histories.remove(stack)),
             StackChange::SetOrigin(origin) => drop(self.stack_origins.insert(stack.clone(), origin.clone())),
+            StackChange::SetSource(source) => self.set_stack_source(stack, source),
         }
         Ok(None)
     }
 
-    /// Deletes the histories and the origins of which no object is left.
+    /// Deletes the histories, origins and sources of which no object is left.
     pub(super) fn prune_stack_histories(&mut self) {
+        self.prune_following();
         for stack in self.stack_origins.clone().keys() {
             if self.written_copies(stack).next().is_none()
                 && self.services().all(|service| service.stack != *stack)

@@ -123,6 +123,21 @@ pub struct Identity {
     pub id: String,
 }
 
+impl Identity {
+    /// Reads whom a certificate in PEM names, without verifying it.
+    ///
+    /// # Errors
+    ///
+    /// When it is not the certificate of a cluster's member.
+    pub fn of_certificate(pem: &str) -> Result<Self, Error> {
+        use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
+            .map_err(|error| Error::unusable("the certificate", error))?;
+        Ok(tls::read(&certificate)?.0)
+    }
+}
+
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.role, self.id)

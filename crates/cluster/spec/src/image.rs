@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 const DEFAULT_REGISTRY: &str = "docker.io";
 
 /// Tag or digest of an image.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reference {
     /// Mutable name, resolved by the registry.
     Tag(String),
@@ -14,7 +14,7 @@ pub enum Reference {
 }
 
 /// An image's full name: registry, repository, and tag or digest. `nginx` is `docker.io/library/nginx:latest`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ImageName {
     registry: String,
     repository: String,

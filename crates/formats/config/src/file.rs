@@ -98,6 +98,12 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Returns the value of a setting, by the name of its flag.
+    #[must_use]
+    pub fn get(&self, flag: &str) -> Option<&str> {
+        self.values.get(flag)?.last().map(String::as_str)
+    }
+
     fn add(&mut self, prefix: &str, table: Table) -> Result<(), Error> {
         for (name, value) in table {
             let key = format!("{prefix}{}", name.replace('_', "-"));

@@ -200,6 +200,8 @@ workload! {
         drain_delay: Option<Duration> => drain_delay,
         /// How containers are replaced.
         update_config: Option<UpdateConfig> => update_config,
+        /// Updates the service when its image's tag names another digest.
+        follow_image: Option<FollowImage> => follow_image,
         /// How backups get a consistent copy of its volumes.
         backup: Option<BackupConfig> => backup,
     }
@@ -240,6 +242,15 @@ shape! {
         requests_per_second: Option<u32> => requests_per_second,
         /// Time without a request or an open connection after which it sleeps. Default: 15m.
         idle_after: Option<Duration> => idle_after,
+    }
+}
+
+shape! {
+    struct FollowImage for v1::FollowImage {
+        /// Time between two checks. Default: 5m.
+        every: Option<Duration> => every,
+        /// How long the tag must have named a digest before it is deployed. Default: 0s.
+        min_age: Option<Duration> => min_age,
     }
 }
 

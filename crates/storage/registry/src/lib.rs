@@ -52,6 +52,18 @@ pub struct Options {
     pub ca_files: Vec<PathBuf>,
 }
 
+/// The answer to [`Registries::poll`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Polled {
+    /// The tag's digest.
+    Digest(String),
+    /// The registry is overloaded, or its rate limit is reached.
+    Busy {
+        /// The pause that it has asked for; zero if it has named none.
+        retry_after: Duration,
+    },
+}
+
 /// Why an image could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -331,6 +343,15 @@ impl Registries {
         self.ask_in_order(image, credentials, Repository::digest).await
     }
 
+    /// Like [`Self::resolve`], with one HEAD request, which Docker Hub does not count as a pull. It is not repeated.
+    ///
+    /// # Errors
+    ///
+    /// The registry's error, if neither a mirror nor the registry has the image.
+    pub async fn poll(&self, image: &ImageName, credentials: &Credentials) -> Result<Polled, Error> {
+        self.ask_in_order(image, credentials, Repository::poll).await
+    }
+
     /// Returns the first answer of a mirror, else that of the registry.
     async fn ask_in_order<T, F: Future<Output = Result<T, Error>>>(
         &self,
@@ -398,13 +419,27 @@ impl Repository {
         }
     }
 
-    async fn digest(self) -> Result<String, Error> {
+    /// Asks once for the digest of the image's manifest.
+    async fn head(&self) -> Result<Option<String>, Failure> {
         let limit = if self.is_mirror() { MIRROR_DIGEST_TIMEOUT } else { MANIFEST_TIMEOUT };
-        let request = || within(limit, self.client.digest(self.image.repository(), self.reference()));
-        match self.retrying(request).await {
+        within(limit, self.client.digest(self.image.repository(), self.reference())).await
+    }
+
+    async fn digest(self) -> Result<String, Error> {
+        match self.retrying(|| self.head()).await {
             Ok(Some(digest)) => Ok(digest),
             // A server that keeps failing without asking for a pause may be failing on the method.
             Ok(None) | Err(Failure::Busy(_, Duration::ZERO)) => Ok(self.manifest_at(self.reference()).await?.digest),
+            Err(failure) => Err(self.failed(failure)),
+        }
+    }
+
+    async fn poll(self) -> Result<Polled, Error> {
+        match self.head().await {
+            Ok(Some(digest)) => Ok(Polled::Digest(digest)),
+            // It has no digest in its answer to HEAD.
+            Ok(None) => Ok(Polled::Digest(self.manifest_at(self.reference()).await?.digest)),
+            Err(Failure::Busy(_, retry_after)) if !self.is_mirror() => Ok(Polled::Busy { retry_after }),
             Err(failure) => Err(self.failed(failure)),
         }
     }

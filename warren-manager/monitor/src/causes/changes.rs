@@ -92,7 +92,10 @@ impl RecentChanges<'_> {
                     }
                     (None, None) => format!("{name} was updated to revision {}", deployment.to),
                 };
-                let change = made(started, &what);
+                let mut change = made(started, &what);
+                if let Some(commit) = self.state.commit_of(service, deployment.to) {
+                    change.message += &format!(", from {commit}");
+                }
                 let can_be_undone = self.is_undone_by_rollback(service, deployment);
                 return Some(if can_be_undone { undone_by(change, service, None) } else { change });
             }

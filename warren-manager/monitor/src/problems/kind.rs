@@ -35,6 +35,8 @@ kinds! {
     NotListening "not_listening",
     CrashLoop "crash_loop",
     JobFailed "job_failed",
+    CommitFailed "commit_failed",
+    ImageNotFollowed "image_not_followed",
     IngressFaulty "ingress_faulty",
     CertificateFaulty "certificate_faulty",
     NodeDown "node_down",

@@ -83,7 +83,7 @@ pub(super) fn rank(problem: &Problem) -> (Reverse<i32>, bool) {
 pub fn stack_of(problem: &Problem) -> Option<Stack> {
     match problem.object_kind.as_str() {
         "image" => problem.name.parse::<ImageName>().ok()?.local_namespace()?.parse().ok(),
-        "service" | "job" | "ingress" | "certificate" | "volume" | "mount" => problem.stack.parse().ok(),
+        "service" | "job" | "ingress" | "certificate" | "volume" | "mount" | "commit" => problem.stack.parse().ok(),
         _ => None,
     }
 }

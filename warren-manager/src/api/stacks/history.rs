@@ -71,10 +71,11 @@ pub(super) fn describe(state: &State, stack: &Stack) -> Vec<v1::StackRevision> {
                 (_, None) => step(PlanAction::Delete),
             }
         });
-        let (actor, restores_revision) = match &revision.source {
-            RevisionSource::Drift => (None, 0),
-            RevisionSource::Apply(actor) => (actor.as_ref(), 0),
-            RevisionSource::Rollback(actor, number) => (actor.as_ref(), *number),
+        let (actor, restores_revision, commit) = match &revision.source {
+            RevisionSource::Drift => (None, 0, None),
+            RevisionSource::Apply(actor) => (actor.as_ref(), 0, None),
+            RevisionSource::Rollback(actor, number) => (actor.as_ref(), *number, None),
+            RevisionSource::Commit(actor, commit) => (actor.as_ref(), 0, Some(commit.clone())),
         };
         described.push(v1::StackRevision {
             number: revision.number,
@@ -82,6 +83,7 @@ pub(super) fn describe(state: &State, stack: &Stack) -> Vec<v1::StackRevision> {
             actor: actor.and_then(convert::actor),
             changes: changes.collect(),
             restores_revision,
+            commit,
             drift: revision.source == RevisionSource::Drift,
         });
         revision.replay(&mut objects);

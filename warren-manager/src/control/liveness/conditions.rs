@@ -46,6 +46,7 @@ pub(crate) struct Conditions {
     ingress_ports: BTreeSet<u32>,
     /// The nodes that it does not reach through the overlay.
     pub(super) overlay: v1::OverlayReport,
+    pub(super) reach: Option<v1::OverlayReach>,
 }
 
 fn millis(time: Timestamp) -> i64 {
@@ -114,7 +115,12 @@ impl Conditions {
         self.ingress_ports = listeners.iter().take(MAX_LISTENERS).filter(|it| it.ingress).map(|it| it.port).collect();
     }
 
-    pub(super) fn set_overlay(&mut self, mut report: v1::OverlayReport) {
+    pub(super) fn set_overlay(&mut self, mut report: v1::OverlayReport, mut reach: Option<v1::OverlayReach>) {
+        if let Some(v1::OverlayReach { unreached, .. }) = &mut reach {
+            unreached.retain(|id| id.len() <= MAX_MESSAGE);
+            unreached.truncate(MAX_PATHS);
+        }
+        self.reach = reach;
         report.broken.truncate(MAX_PATHS);
         report.advice = report.advice.chars().take(MAX_MESSAGE).collect();
         self.overlay = report;

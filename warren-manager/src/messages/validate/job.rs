@@ -35,6 +35,7 @@ pub(super) fn check(spec: &v1::ServiceSpec) -> Result<(), Invalid> {
         ("spec.stopped", spec.stopped),
         ("spec.backup", spec.backup.is_some()),
         ("spec.autoscale", spec.autoscale.is_some()),
+        ("spec.follow_image", spec.follow_image.is_some()),
     ];
     for (field, _) in of_services.into_iter().filter(|(_, is_set)| *is_set) {
         faults.take(invalid(field, "is for services, not for jobs"))

@@ -352,6 +352,7 @@ fn follow_ups(state: &State) -> Vec<Change> {
         let steps = [
             StackChange::Record(RevisionSource::Apply(None)),
             StackChange::Record(RevisionSource::Drift),
+            StackChange::SetSource(Box::default()),
             StackChange::Forget,
         ];
         changes.push(Change::DiscardCopies(service.stack.clone(), vec!["copy".into()]));

@@ -45,6 +45,7 @@ spec:
   readyTimeout: 1m
   drainDelay: 250ms
   autoscale: {min: 0, max: 4, cpu: 0.5, requestsPerSecond: 100, idleAfter: 10m}
+  followImage: {every: 10m, minAge: 1h}
   placement: {spread: [node.labels.zone], maxPerNode: 2}
   dependsOn: [db, {name: report, condition: completed}]
   updateConfig:

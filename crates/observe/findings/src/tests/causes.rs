@@ -1,6 +1,5 @@
 //! Causes over times that are too long to plant, in a shop whose services each get 8 requests a second.
 
-
 use super::*;
 
 /// A client, its server, and the protocol, result and milliseconds of its requests.

@@ -1,6 +1,5 @@
 //! A site whose ingress sends all requests to `web`, which passes them on to `api` or another peer.
 
-
 use super::*;
 
 /// The requests of one route.

@@ -1,0 +1,34 @@
+//! Problems of what is deployed with nobody at a terminal: followed branches and tags (ADR 78).
+
+use warren_manager_state::{Service, State};
+use warren_proto::v1::{Problem, Severity};
+use warren_spec::Stack;
+
+use super::{kind::ProblemKind, problem::ProblemSubject};
+use crate::inputs::Scope;
+
+pub(super) fn problems(
+    state: &State,
+    scope: &dyn Scope,
+    tag_obstacle: &dyn Fn(&Service) -> Option<String>,
+) -> Vec<Problem> {
+    let stacks = state.stacks_at_their_source().filter(|stack| scope.includes(stack));
+    let mut problems = Vec::from_iter(stacks.filter_map(|stack| failed_commit(state, stack)));
+
+    for service in state.services().filter(|it| it.spec.follow_image.is_some() && scope.includes(&it.stack)) {
+        let Some(why) = tag_obstacle(service) else { continue };
+        let message = format!("{} does not follow its image: {why}", service.qualified_name());
+        let subject = ProblemSubject::service(service).advise("push a new image, or check the registry and its login");
+        problems.push(subject.has(ProblemKind::ImageNotFollowed, Severity::Warning, message));
+    }
+    problems
+}
+
+fn failed_commit(state: &State, stack: &Stack) -> Option<Problem> {
+    let source = state.stack_source(stack)?;
+    let failure = source.failure()?;
+    let commit = source.commit?;
+    // Named after its commit, so that notifiers are also told if the next one fails.
+    let subject = ProblemSubject::new("commit", stack, commit.short_id()).advise("push a fix, or revert the commit");
+    Some(subject.has(ProblemKind::CommitFailed, Severity::Warning, format!("stack {stack}: {commit} {failure}")))
+}
