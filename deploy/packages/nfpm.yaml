@@ -24,8 +24,8 @@ overrides:
       - libtss2-esys-3.0.2-0 | libtss2-esys-3.0.2-0t64
       - libtss2-mu0 | libtss2-mu-4.0.1-0t64
       - libtss2-rc0 | libtss2-rc0t64
-    # Mounts NFS volumes.
-    suggests: [nfs-common]
+    # For NFS volumes, and for `warren compose follow`.
+    suggests: [nfs-common, git]
 
 deb:
   compression: zstd
@@ -36,6 +36,7 @@ contents:
   - {src: bin/warren-ingress, dst: /usr/bin/warren-ingress, file_info: {mode: 0755}}
   - {src: bin/warren-manager, dst: /usr/bin/warren-manager, file_info: {mode: 0755}}
   - {src: systemd/warren-agent.service, dst: /usr/lib/systemd/system/warren-agent.service}
+  - {src: systemd/warren-follow@.service, dst: /usr/lib/systemd/system/warren-follow@.service}
   - {src: systemd/warren-manager.service, dst: /usr/lib/systemd/system/warren-manager.service}
   - {src: systemd/warren-observe.service, dst: /usr/lib/systemd/system/warren-observe.service}
   - {src: systemd/warren-shutdown.service, dst: /usr/lib/systemd/system/warren-shutdown.service}
@@ -48,6 +49,8 @@ contents:
   - {dst: /usr/share/doc/warren, type: dir}
   # agent.toml, manager.toml and warren.toml, which are optional.
   - {dst: /etc/warren, type: dir}
+  # The settings of warren-follow@.service, which may have passwords.
+  - {dst: /etc/warren/follow, type: dir, file_info: {mode: 0700}}
 
 scripts:
   postinstall: scripts/postinstall.sh

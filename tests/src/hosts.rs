@@ -51,14 +51,14 @@ impl Hosts {
     }
 
     /// Connects the test's own network namespace to the machines, as [`Self::ROUTER`].
-    pub(crate) fn add_router(&self) {
+    pub fn add_router(&self) {
         // Without a hardware address of its own, a bridge changes it as links come and go.
         ip(&format!("link set {NETWORK} address 02:00:00:00:00:fe"));
         ip(&format!("addr add {}/24 dev {NETWORK}", Self::ROUTER));
     }
 
     /// Replaces a machine's address and default route, as a DHCP client does.
-    pub(crate) fn configure(&self, at: usize, address: &str) {
+    pub fn configure(&self, at: usize, address: &str) {
         let name = self.name(at);
         ip(&format!("-n {name} -4 addr flush dev wire"));
         ip(&format!("-n {name} addr add {address}/24 dev wire"));

@@ -115,6 +115,19 @@ pub(crate) enum Error {
     Copy(String),
     #[error("{0}")]
     Backup(String),
+    #[error("{0}")]
+    Git(String),
+    #[error("{0}")]
+    Follow(String),
+    #[error("ssh cannot connect to {destination}")]
+    NoSsh { destination: String },
+    #[error("{destination}: {why}")]
+    Machine { destination: String, why: String },
+    #[error(
+        "{destination} belongs to cluster {cluster}, and was not changed: to use that cluster, run `warren operator create \
+         NAME` on one of its managers; to take the machine out of it, uninstall Warren there with its data"
+    )]
+    OtherCluster { destination: String, cluster: String },
     #[error("the manager ended the connection without a result")]
     NoAnswer,
     #[error("the reader of the output has closed it")]
@@ -184,11 +197,12 @@ impl Error {
             | Self::Broken { .. }
             | Self::NotJoined { .. }
             | Self::Unreachable { .. }
+            | Self::NoSsh { .. }
             | Self::NoManagerKnown => 4,
             Self::NotPermitted { .. } | Self::NotLoggedIn | Self::LoginExpired | Self::CertificateNotTrusted { .. } => {
                 6
             }
-            Self::LoggedIn { .. } => 5,
+            Self::LoggedIn { .. } | Self::OtherCluster { .. } => 5,
             Self::Listen { source, .. } => match source.kind() {
                 std::io::ErrorKind::AddrInUse => 7,
                 std::io::ErrorKind::PermissionDenied => 6,
@@ -220,6 +234,9 @@ impl Error {
             | Self::NoExitCode { .. }
             | Self::Copy(_)
             | Self::Backup(_)
+            | Self::Git(_)
+            | Self::Follow(_)
+            | Self::Machine { .. }
             | Self::Builder(_)
             | Self::Image(_)
             | Self::Io(_)

@@ -7,6 +7,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`commands`] | one module per command, with its subcommands |
+//! | [`remote`] | installs Warren on other machines, through SSH |
 //! | [`waiting`] | waits for rollouts, removals and the end of containers |
 //! | [`compat`] | what serves only a leader of an earlier version |
 //! | [`views`] | what several commands fetch and show: containers, logs, resource usage |
@@ -33,6 +34,7 @@ mod output;
 #[cfg(feature = "node")]
 #[cfg(test)]
 mod released;
+mod remote;
 mod signals;
 mod views;
 mod waiting;

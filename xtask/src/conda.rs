@@ -38,7 +38,7 @@ pub(crate) const RESTIC: CondaPackage = CondaPackage {
     sha256: "1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c",
 };
 
-/// The application in Go of the benchmark `diagnosis`. Debian does not package it.
+/// The Git server of tests, and the application in Go of the benchmark `diagnosis`. Debian does not package it.
 pub(crate) const GITEA: CondaPackage = CondaPackage {
     build: "linux-64/gitea-1.25.5-h6950dcc_0",
     sha256: "cc3c56f4561c7ca362adb860708c3b686ff3ecaa31d70242cd59a77dd6c820ec",

@@ -19,7 +19,7 @@ use crate::{
 pub(crate) const TESTS: &str = "install::hosts::";
 
 /// What a server has before Warren is installed. containerd and the rest come with Warren's package.
-const PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,kmod,iproute2,procps,curl,apparmor,crun,\
+const PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,kmod,iproute2,procps,curl,apparmor,crun,openssh-server,\
                         linux-image-cloud-amd64,initramfs-tools";
 const CUSTOMIZE: &str = "xtask/src/hosts/customize.sh";
 

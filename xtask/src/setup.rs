@@ -115,7 +115,7 @@ const FEATURE_TOOLS: &[Tool] = &[
     tool("/usr/lib/python3/dist-packages/dbus/__init__.py", "python3-dbus", "is needed by firewalld"),
     tool("/usr/lib/python3/dist-packages/gi/__init__.py", "python3-gi", "is needed by firewalld"),
     tool("/usr/lib/python3/dist-packages/nftables/__init__.py", "python3-nftables", "is needed by firewalld"),
-    tool("ssh", "openssh-client", "connects restic to an SFTP server"),
+    tool("ssh", "openssh-client", "connects restic and Git to their servers"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0", "libtss2-esys-3.0.2-0", "accesses the TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-rc.so.0", "libtss2-rc0", "decodes TPM return codes in tests"),
@@ -196,7 +196,7 @@ pub(crate) fn tools(purpose: Purpose) -> Result<()> {
         install_missing(&[("docker", "docker-cli")])?;
         [GRPCIO, JSONNET].iter().try_for_each(unpack)?;
         install_helm()?;
-        for package in [conda::COMPOSE, conda::RCLONE, conda::RESTIC] {
+        for package in [conda::COMPOSE, conda::GITEA, conda::RCLONE, conda::RESTIC] {
             package.program()?;
         }
         install_kubernetes_validate()?;
@@ -346,6 +346,12 @@ fn conda(directory: &Path, packages: &[&str]) -> Result<()> {
 /// Installs what `cargo xtask platforms` needs besides the tools for tests.
 pub(crate) fn platforms() -> Result<()> {
     install_missing(&[(CNI_BRIDGE, "containernetworking-plugins")])?;
+    // Installed, they would open this machine to logins.
+    let server = tool_directory("server");
+    if !server.exists() {
+        Archive::binaries("bookworm", Architecture::HOST.debian())?
+            .unpack(&["openssh-server", "libwrap0", "sudo"], &server)?;
+    }
     let directory = tool_directory("kubernetes");
     if directory.join("bin/coredns").exists() {
         return Ok(());

@@ -7,7 +7,9 @@ case "$1" in
 esac
 if [ -d /run/systemd/system ]; then
     systemctl disable --now warren-agent.service warren-manager.service warren-observe.service || true
-    systemctl stop warren-shutdown.service || true
+    systemctl stop warren-shutdown.service 'warren-follow@*.service' || true
+    # Without an instance, it disables all of them.
+    systemctl disable warren-follow@.service || true
 fi
 # Removes containers, nftables rules and eBPF programs. Volumes and the identity stay.
 warren-agent reset || echo "warren: something of the agent is left on this machine; see above" >&2

@@ -7,6 +7,7 @@ mod corpus;
 mod differential;
 mod docker_defaults;
 mod failures;
+mod following;
 mod moving_in;
 mod ownership;
 mod ports;

@@ -1,5 +1,6 @@
 //! Pulling, importing and pushing images.
 
+mod following;
 mod inspections;
 mod name_servers;
 mod pulls;

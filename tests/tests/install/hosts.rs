@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{Metrics, Output, Process, World, find, run, until_within};
+use warren_tests::{Metrics, Output, Process, SshClient, World, find, run, until_within};
 
 /// The machine's address, and that of the test on its network.
 const ADDRESS: &str = "198.51.100.1";
@@ -88,7 +88,7 @@ impl Server {
         let _ = self.exchange(&script, content.as_ref()).expect("the machine answers").succeeded();
     }
 
-    /// Installs or upgrades Warren, as docs/get-started.md says.
+    /// Installs or upgrades Warren, by hand.
     fn install(&self, package: &Path) {
         self.write("/tmp/warren.deb", fs::read(package).expect("a package"));
         self.run("apt-get install --yes /tmp/warren.deb");
@@ -97,6 +97,21 @@ impl Server {
     /// Forms a cluster of this machine.
     fn init(&self) {
         self.run("systemctl enable --now warren-agent warren-manager; warren cluster init --wait --timeout 300");
+        self.wait_ready();
+    }
+
+    /// Installs Warren and forms a cluster, as docs/get-started.md says.
+    fn init_through_ssh(&self, package: &Path) {
+        let client = SshClient::new(&self.world);
+        self.write("/root/.ssh/authorized_keys", client.public_key());
+        let mut warren = client.warren();
+        warren
+            .args(["cluster", "init", "--ssh", &format!("root@{ADDRESS}"), "--timeout", "300s", "--package"])
+            .arg(package);
+        let mut init = Process::start("init", &mut warren, self.world.directory.path());
+        until_within(2 * MAX_WAIT, "the command ends", || (!init.is_running()).then_some(()));
+        let log = init.log();
+        assert!(init.wait().success(), "{log}");
         self.wait_ready();
     }
 

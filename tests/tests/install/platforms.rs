@@ -2,8 +2,9 @@
 //! fetches Kubernetes, builds the packages, and runs these tests.
 
 mod kubernetes;
+mod ssh;
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path, process::Command, rc::Rc};
 
 use warren_tests::{EXIT_ON_SIGTERM, Metrics, Output, Process, World, find, image_name, run, until};
 
@@ -12,9 +13,10 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Address of the machine.
 const ADDRESS: &str = "192.0.2.1";
 
-/// Moves the shell into a new cgroup below `$CGROUP` in each hierarchy, and executes its arguments.
+/// Moves the shell into a new cgroup `$CGROUP/$NAME` in each hierarchy, and executes its arguments.
 const IN_CGROUPS: &str = r#"for hierarchy in $(findmnt --raw --noheadings --types cgroup,cgroup2 --output TARGET); do
-    for cgroup in "$hierarchy$CGROUP" "$hierarchy$CGROUP/init"; do
+    for cgroup in "$hierarchy$CGROUP" "$hierarchy$CGROUP/$NAME"; do
+        [ -d "$cgroup" ] && continue
         mkdir "$cgroup"
         case $hierarchy in */cpuset) cp "$hierarchy/cpuset.cpus" "$hierarchy/cpuset.mems" "$cgroup" ;; esac
     done
@@ -22,13 +24,21 @@ const IN_CGROUPS: &str = r#"for hierarchy in $(findmnt --raw --noheadings --type
 done
 exec "$@""#;
 
+/// Those that systemd needs besides mounts and a hostname.
+const SYSTEMD_NAMESPACES: &[&str] = &["--pid", "--ipc", "--cgroup"];
+
+/// Returns the path of the .deb.
+fn package() -> String {
+    format!("{TARGET}/dist/warren_{VERSION}_{}.deb", run("dpkg", &["--print-architecture"]).succeeded().trim())
+}
+
 /// Processes with namespaces and cgroups of their own. They are killed when this is dropped.
 struct Machine {
     _unshare: Process,
     /// ID of the first process in the namespaces.
     first: String,
     environment: Vec<(&'static str, String)>,
-    world: World,
+    world: Rc<World>,
 }
 
 impl Machine {
@@ -40,10 +50,14 @@ impl Machine {
              ip link set eth0 up; ip link set eth1 up; ip route add default dev eth0"
         );
         let _ = run("sh", &["-ec", &network]).succeeded();
-        let (home, image) = (world.path("machine").display().to_string(), world.path("demo.tar"));
+        Self::start(&Rc::new(world), "node-0", None, namespaces, script)
+    }
+
+    /// Starts one of a world's machines, in the world's network or in a named one.
+    fn start(world: &Rc<World>, name: &str, network: Option<&str>, namespaces: &[&str], script: &str) -> Self {
+        let (home, image) = (world.path(name).display().to_string(), world.path("demo.tar"));
         fs::create_dir(&home).expect("writable");
         warren_demo_image::write(&find("busybox"), &image).expect("an archive");
-        let architecture = run("dpkg", &["--print-architecture"]).succeeded();
         let environment = vec![
             ("PATH", format!("{TARGET}/tools/kubernetes/bin:{TARGET}/tools/helm/bin:/usr/sbin:/usr/bin")),
             ("KUBECONFIG", format!("{home}/kubeconfig")),
@@ -55,12 +69,16 @@ impl Machine {
             ("IMAGE_NAME", image_name().to_owned()),
             ("AGENT_IMAGE", format!("{TARGET}/dist/warren-agent-image-{VERSION}.tar")),
             ("CHART", format!("{TARGET}/dist/warren-agent-{VERSION}.tgz")),
-            ("PACKAGE", format!("{TARGET}/dist/warren_{VERSION}_{}.deb", architecture.trim())),
+            ("PACKAGE", package()),
+            ("NAME", name.to_owned()),
+            ("SERVER_TOOLS", format!("{TARGET}/tools/server")),
         ];
         let mut command = Command::new("sh");
-        command
-            .args(["-ec", IN_CGROUPS, "sh", "unshare", "--fork", "--kill-child", "--mount", "--uts"])
-            .args(namespaces);
+        command.args(["-ec", IN_CGROUPS, "sh"]);
+        if let Some(network) = network {
+            command.arg("nsenter").arg(format!("--net=/run/netns/{network}"));
+        }
+        command.args(["unshare", "--fork", "--kill-child", "--mount", "--uts"]).args(namespaces);
         command.args(["sh", "-c", script]).current_dir(&home).env_clear().envs(environment.clone());
         let mut unshare = Process::start(name, &mut command, world.directory.path());
         let id = unshare.id();
@@ -70,7 +88,7 @@ impl Machine {
             let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).ok().filter(|_| is_unshare)?;
             children.split_whitespace().next().map(str::to_owned)
         });
-        Self { _unshare: unshare, first, environment, world }
+        Self { _unshare: unshare, first, environment, world: Rc::clone(world) }
     }
 
     /// Runs a shell script in the machine's namespaces.
@@ -144,7 +162,7 @@ fn purge(machine: &Machine) {
 #[test]
 #[ignore = "run by `cargo xtask platforms`"]
 fn the_hardened_units_work_under_systemd() {
-    let machine = Machine::boot("systemd", &["--pid", "--ipc", "--cgroup"], include_str!("platforms_systemd.sh"));
+    let machine = Machine::boot("systemd", SYSTEMD_NAMESPACES, include_str!("platforms_systemd.sh"));
     machine.retry("systemctl is-active multi-user.target");
     machine
         .run("dpkg --install /mnt/warren.deb; systemctl enable --now warren-agent warren-manager; warren cluster init");
@@ -158,7 +176,7 @@ fn the_hardened_units_work_under_systemd() {
     ));
     let works = "curl --fail --max-time 3 localhost && curl --fail --max-time 3 $ADDRESS:8080 && \
                  warren container exec web-1 cat /run/secrets/key";
-    assert_eq!(machine.retry(works), "hello\nhello\nnode-1\n");
+    assert_eq!(machine.retry(works), "hello\nhello\nnode-0\n");
     machine.until_sum("localhost:9464", STARTS, &["source=\"kernel\""], 1.0);
     check_unit(&machine, "warren-agent");
     check_unit(&machine, "warren-manager");

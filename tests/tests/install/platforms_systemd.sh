@@ -37,6 +37,8 @@ mkdir -p var/lib/containerd
 for directory in run tmp mnt var/lib/containerd; do mount -t tmpfs tmpfs "$directory"; done
 cp "$PACKAGE" mnt/warren.deb
 cp "$IMAGE" mnt/image.tar
+# OpenSSH's server and sudo.
+tar -C "$SERVER_TOOLS" -c . | tar -x --keep-directory-symlink
 
 # Of this machine's units, only the journal starts.
 rm -rf etc/systemd/system/* usr/sbin/policy-rc.d var/lib/man-db/auto-update
@@ -46,7 +48,7 @@ ln -s /lib/systemd/system/systemd-journald.service etc/systemd/system/sysinit.ta
 ln -s /dev/null etc/systemd/system/systemd-journald-audit.socket
 ln -s /dev/null etc/systemd/system/systemd-remount-fs.service
 printf '[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=no\n' >etc/systemd/journald.conf
-echo node-1 >etc/hostname
+echo "$NAME" >etc/hostname
 # Without one, systemd would enable all units, as on a first boot.
 tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
 

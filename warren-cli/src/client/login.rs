@@ -8,7 +8,7 @@ use std::{
 
 use rand::seq::SliceRandom as _;
 use tonic::transport::Channel;
-use warren_pki::{Credentials, Dialer, Request};
+use warren_pki::{Credentials, Dialer, Request, Token};
 use warren_proto::v1::{self, cluster_client::ClusterClient};
 
 use crate::error::Error;
@@ -33,9 +33,34 @@ pub(crate) fn failed(path: &Path) -> impl Fn(io::Error) -> Error {
     move |source| Error::File { path: path.clone(), source }
 }
 
-pub(crate) fn write_managers(directory: &Path, managers: &[String]) -> Result<(), Error> {
+fn write_managers(directory: &Path, managers: &[String]) -> Result<(), Error> {
     let path = directory.join(MANAGERS);
     warren_durable::replace(&path, &serde_json::to_vec(managers)?).map_err(failed(&path))
+}
+
+/// Exchanges an operator's token for a certificate, and stores that. Returns the id of the cluster.
+pub(crate) async fn log_in(manager: &str, token: &Token, directory: &Path) -> Result<String, Error> {
+    let request = Request::new()?;
+    let channel = Dialer::newcomer(manager, token)?.connect().await;
+    let channel =
+        channel.map_err(|error| Error::NotJoined { manager: manager.to_owned(), why: warren_pki::reason(&error) })?;
+    let asked = v1::JoinClusterRequest {
+        secret: token.secret(),
+        certificate_request: request.pem().to_owned(),
+        taken: vec![v1::Role::Manager.into(), v1::Role::Worker.into()],
+        ..Default::default()
+    };
+    let joined = match ClusterClient::new(channel).join_cluster(asked).await {
+        Err(refused) if refused.code() == tonic::Code::FailedPrecondition => {
+            return Err(Error::Usage(format!("{}: use `warren cluster join`", refused.message())));
+        }
+        joined => joined?.into_inner(),
+    };
+    fs::create_dir_all(directory).map_err(failed(directory))?;
+    write_managers(directory, &addresses_to_save(joined.managers.into_iter(), manager))?;
+    // Written last: the login exists once the certificate does.
+    Credentials::create(directory, &request.key_pem(), &joined.certificate, &joined.authorities)?;
+    Ok(joined.cluster_id)
 }
 
 impl Login {
@@ -144,7 +169,7 @@ impl Login {
 }
 
 /// Returns the managers' addresses and the one that worked, which may differ from them on this machine's network.
-pub(crate) fn addresses_to_save(managers: impl Iterator<Item = String>, address: &str) -> Vec<String> {
+fn addresses_to_save(managers: impl Iterator<Item = String>, address: &str) -> Vec<String> {
     let mut all: Vec<_> = managers.chain([address.to_owned()]).collect();
     all.sort();
     all.dedup();

@@ -1,5 +1,6 @@
 //! `warren cluster ...`
 
+mod init;
 #[cfg(feature = "node")]
 mod machine;
 
@@ -24,6 +25,15 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Initialize a cluster with this machine as its first manager or, with --ssh, another one.
+    ///
+    /// Prints a join token for managers and one for workers. They expire after a day and cannot be shown again: the
+    /// cluster stores only their hashes. If the manager is running, the command returns once it is ready; otherwise the
+    /// manager creates the cluster when it is started.
+    ///
+    /// With --ssh, it checks the other machine, installs Warren there, creates the cluster, and logs this computer in as an
+    /// admin. It prints no tokens, and can be repeated after an interruption.
+    Init(init::Arguments),
     #[cfg(feature = "node")]
     #[command(flatten)]
     Machine(machine::Command),
@@ -139,6 +149,7 @@ impl From<Role> for v1::Role {
 
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
+        Command::Init(arguments) => init::run(arguments, client).await,
         #[cfg(feature = "node")]
         Command::Machine(command) => machine::run(command, client).await,
         Command::Info { format } => info(client, format.format).await,

@@ -8,6 +8,7 @@ mod deployed;
 mod down;
 mod exec;
 mod facts;
+mod follow;
 mod images;
 mod import;
 mod lifecycle;
@@ -48,6 +49,11 @@ pub(crate) struct OwnArguments {
 enum Command {
     /// Build the project's images, and create or update its services.
     Up(WithProject<up::Arguments>),
+    /// Deploy a Git branch, and each commit that is pushed to it.
+    ///
+    /// Runs until it is stopped. A commit that is invalid or was rolled back is a problem of the stack, and is not tried
+    /// again; the next one is. Changes to the stack that are not in the branch are undone.
+    Follow(WithProject<follow::Arguments>),
     /// Remove the project's services, and wait until their containers are gone.
     Down(WithProject<down::Arguments>),
     /// Print the project with its files merged and its variables replaced.
@@ -108,6 +114,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let OwnArguments { command, project } = arguments.0;
     match command {
         Command::Up(it) => up::run(&project.followed_by(it.project), &it.own, client).await,
+        Command::Follow(it) => follow::run(&project.followed_by(it.project), &it.own, client).await,
         Command::Down(it) => down::run(&project.followed_by(it.project), &it.own, client).await,
         Command::Config(it) => config::run(&project.followed_by(it.project), &it.own),
         Command::Ps(it) => list::ps(&project.followed_by(it.project), it.own, client).await,

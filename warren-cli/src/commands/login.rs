@@ -1,13 +1,12 @@
 //! `warren login`: access to a cluster from a machine that is not part of it.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use clap::Args;
-use warren_pki::{Credentials, Dialer, Request, Token};
-use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_pki::Token;
 
 use crate::{
-    client::login::{Login, addresses_to_save, failed, write_managers},
+    client::login::{Login, log_in},
     error::Error,
     output::{say, terminal},
 };
@@ -53,26 +52,7 @@ pub(crate) async fn login(arguments: &Arguments, directory: &Path) -> Result<(),
     }
     let token: Token =
         arguments.token.clone().filter(|token| !token.is_empty()).map_or_else(read_token, Ok)?.parse()?;
-    let request = Request::new()?;
-    let channel = Dialer::newcomer(manager, &token)?.connect().await;
-    let channel =
-        channel.map_err(|error| Error::NotJoined { manager: manager.clone(), why: warren_pki::reason(&error) })?;
-    let asked = v1::JoinClusterRequest {
-        secret: token.secret(),
-        certificate_request: request.pem().to_owned(),
-        taken: vec![v1::Role::Manager.into(), v1::Role::Worker.into()],
-        ..Default::default()
-    };
-    let joined = match ClusterClient::new(channel).join_cluster(asked).await {
-        Err(refused) if refused.code() == tonic::Code::FailedPrecondition => {
-            return Err(Error::Usage(format!("{}: use `warren cluster join`", refused.message())));
-        }
-        joined => joined?.into_inner(),
-    };
-    fs::create_dir_all(directory).map_err(failed(directory))?;
-    write_managers(directory, &addresses_to_save(joined.managers.into_iter(), manager))?;
-    // Written last: the login exists once the certificate does.
-    Credentials::create(directory, &request.key_pem(), &joined.certificate, &joined.authorities)?;
-    say!("logged in to cluster {}", joined.cluster_id);
+    let cluster = log_in(manager, &token, directory).await?;
+    say!("logged in to cluster {cluster}");
     Ok(())
 }

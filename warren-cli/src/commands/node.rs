@@ -1,5 +1,6 @@
 //! `warren node ...`
 
+mod add;
 mod drain;
 
 use clap::Subcommand;
@@ -15,6 +16,11 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Add a machine to the cluster, through SSH.
+    ///
+    /// Checks the machine, installs Warren there, and joins it. Succeeds once the node is ready and reaches the other nodes.
+    /// It can be repeated after an interruption.
+    Add(add::Arguments),
     /// List nodes.
     #[command(alias = "list")]
     Ls {
@@ -53,8 +59,7 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "LABEL", value_parser = labels::change)]
         labels: Vec<labels::Change>,
     },
-    /// Make a learner (a manager without a vote) a voter. To add a manager, use `warren cluster join` with a manager
-    /// token.
+    /// Make a learner (a manager without a vote) a voter. To add a manager, use `warren node add --role manager`.
     Promote {
         /// Hostname or manager number.
         machine: String,
@@ -79,6 +84,7 @@ pub(crate) enum Command {
 
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
+        Command::Add(arguments) => add::run(arguments, client).await,
         Command::Ls { list: wanted } => {
             let nodes = wanted.apply(list(client).await?)?;
             if !output::print_structured(wanted.format(), &nodes)? {

@@ -274,6 +274,10 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         ("revision", service.revision.to_string()),
     ];
     fields.extend(spec.autoscale.map(|autoscale| ("autoscale", scaling::settings(&autoscale))));
+    if let Some(v1::FollowImage { every, min_age }) = spec.follow_image {
+        let [every, min_age] = [every, min_age].map(|time| warren_spec::coarse(warren_rollout::time::span(time)));
+        fields.push(("follows image", format!("checks every {every}, minimum age {min_age}")));
+    }
     fields.extend(service.scaling.as_ref().and_then(scaling::summary).map(|summary| ("scaling", summary)));
     fields.extend((!spec.allow_from.is_empty()).then(|| ("allow from", spec.allow_from.join(", "))));
     if !spec.depends_on.is_empty() {

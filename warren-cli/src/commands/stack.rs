@@ -147,7 +147,7 @@ fn inspect(stack: &v1::Stack, format: Format) -> Result<(), Error> {
     }
     let status = stack.status.unwrap_or_default();
     let listed = |kind| output::joined(&names(stack, kind), ", ");
-    output::fields(&[
+    let mut fields = vec![
         ("name", stack.name.clone()),
         ("ready", format!("{} of {}{}", status.ready, status.desired, uncounted(&status))),
         ("services", listed(ObjectKind::Service)),
@@ -158,7 +158,9 @@ fn inspect(stack: &v1::Stack, format: Format) -> Result<(), Error> {
         ("configs", listed(ObjectKind::Config)),
         ("volumes", listed(ObjectKind::Volume)),
         ("updated", output::ago(stack.updated_at.as_ref())),
-    ]);
+    ];
+    fields.extend(stack.source.as_ref().map(|source| ("follows", crate::objects::stack::following(source))));
+    output::fields(&fields);
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use self::{state::Condition, timeline::Step};
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{container, node, service, volume},
+    objects::{container, node, service, stack, volume},
     options::complete,
     output::{self, Format, FormatArguments},
     views::logs,
@@ -133,7 +133,9 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
     if !output::print_structured(format, &stories)? {
         let losses = facts.losses(client).await;
-        report::print(&answer::paragraphs(name, &facts, &stories, &losses, all_or(Detail::Answer)));
+        let mut paragraphs = answer::paragraphs(name, &facts, &stories, &losses, all_or(Detail::Answer));
+        paragraphs.extend(facts.followed_branch(client).await);
+        report::print(&paragraphs);
     }
     Ok(())
 }
@@ -261,6 +263,13 @@ impl Facts {
             Some(service) if has_silent_node => volume::losses(client, service).await.unwrap_or_default(),
             _ => Vec::new(),
         }
+    }
+
+    /// Returns a paragraph with the commit of the service's stack, if that follows a branch.
+    async fn followed_branch(&self, client: &ClientArguments) -> Option<Vec<String>> {
+        let name = crate::client::stack_of(&self.service.as_ref()?.stack);
+        let source = stack::get(&client.in_stack(name.clone())).await.ok()?.source?;
+        Some(answer::sentence(&format!("stack {name} follows {}", stack::following(&source))))
     }
 }
 

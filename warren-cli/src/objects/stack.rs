@@ -31,3 +31,12 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Stack>, Err
     })
     .await
 }
+
+/// Says which branch a stack follows, and what has become of its latest commit.
+pub(crate) fn following(source: &v1::StackSource) -> String {
+    let (branch, commit) = (source.branch.clone().unwrap_or_default(), source.commit.clone().unwrap_or_default());
+    match source.failure() {
+        Some(failure) => format!("{branch}, whose {commit} {failure}"),
+        None => format!("{branch}, and is at {commit}"),
+    }
+}

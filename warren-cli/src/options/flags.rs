@@ -16,6 +16,8 @@ const OPTIONS: &[(&str, &str)] = &[
     ("spec.autoscale.requests_per_second", "--autoscale-requests"),
     ("spec.autoscale.idle_after", "--idle-after"),
     ("spec.autoscale", "autoscaling"),
+    ("spec.follow_image.min_age", "--follow-image-min-age"),
+    ("spec.follow_image", "--follow-image"),
     ("spec.ports", "--publish"),
     ("spec.allow_from", "--allow-from"),
     ("spec.constraints", "--constraint"),

@@ -21,6 +21,31 @@ pub(crate) fn is_output() -> bool {
     isatty(io::stdout())
 }
 
+/// Asks for a line at the terminal, without showing it.
+pub(crate) fn read_password(prompt: &str) -> io::Result<String> {
+    // In raw mode Ctrl-C is a key, so that the terminal is restored in any case.
+    const CTRL_C: u8 = 3;
+    const CTRL_D: u8 = 4;
+    const BACKSPACE: u8 = 8;
+    const DELETE: u8 = 127;
+
+    let raw = Raw::enter()?;
+    eprint!("{prompt}");
+    let mut typed = Vec::new();
+    for key in io::Read::bytes(io::stdin().lock()) {
+        match key? {
+            b'\r' | b'\n' => break,
+            CTRL_C | CTRL_D => return Err(io::Error::new(io::ErrorKind::Interrupted, "no password was given")),
+            // Removes one character of UTF-8: its continuation bytes, and its first.
+            BACKSPACE | DELETE => while typed.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
+            byte => typed.push(byte),
+        }
+    }
+    drop(raw);
+    eprintln!();
+    Ok(String::from_utf8_lossy(&typed).into_owned())
+}
+
 /// Puts the terminal into raw mode until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Raw(Termios);

@@ -8,21 +8,21 @@ use std::{
 };
 
 /// What to do with a request.
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Sends this request to the registry.
     Forward(String),
     /// Responds with this status, which headers may follow.
     Respond(String),
 }
 
-pub(super) struct Gateway {
-    pub(super) host: String,
+pub(crate) struct Gateway {
+    pub(crate) host: String,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Gateway {
     /// Starts a gateway that runs until the process exits. `script` gets the head of each request.
-    pub(super) fn start(registry: &str, script: impl Fn(String) -> Action + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(registry: &str, script: impl Fn(String) -> Action + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let gateway = Self { host: listener.local_addr().expect("bound").to_string(), requests: Arc::default() };
         let (registry, requests) = (registry.to_owned(), Arc::clone(&gateway.requests));
@@ -51,13 +51,13 @@ impl Gateway {
     }
 
     /// Counts the requests whose head contains `text`.
-    pub(super) fn count(&self, text: &str) -> usize {
+    pub(crate) fn count(&self, text: &str) -> usize {
         self.requests.lock().expect("no panic").iter().filter(|head| head.contains(text)).count()
     }
 }
 
 /// Redirects a request to the same path on another host.
-pub(super) fn redirect(head: &str, host: &str) -> Action {
+pub(crate) fn redirect(head: &str, host: &str) -> Action {
     let path = head.split(' ').nth(1).unwrap_or_default();
     Action::Respond(format!("307 Temporary Redirect\r\nLocation: http://{host}{path}"))
 }

@@ -139,9 +139,8 @@ impl<'a> Node<'a> {
 
 fn check(name: &str, preparation: &str) {
     let server = Server::boot(name);
-    server.install(&provided("WARREN_PACKAGE"));
     server.run(preparation);
-    server.init();
+    server.init_through_ssh(&provided("WARREN_PACKAGE"));
     server.write("/tmp/demo.tar", fs::read(server.world.path("demo.tar")).expect("an archive"));
     server.run("warren image import /tmp/demo.tar; echo '#!/bin/sh' >/tmp/key; warren secret create key /tmp/key");
 
@@ -162,5 +161,5 @@ fn containers_are_limited_and_confined_under_runc() {
 #[test]
 #[ignore = "run by `cargo xtask test --part hosts`"]
 fn containers_are_limited_and_confined_under_crun() {
-    check("crun", "echo \"oci_runtime = 'crun'\" >/etc/warren/agent.toml");
+    check("crun", "mkdir /etc/warren; echo \"oci_runtime = 'crun'\" >/etc/warren/agent.toml");
 }

@@ -25,17 +25,6 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Initialize a cluster with this machine as its first manager.
-    ///
-    /// Prints a join token for managers and one for workers. They expire after a day and cannot be shown again: the
-    /// cluster stores only their hashes. If the manager is running, the command returns once it is ready; otherwise the
-    /// manager creates the cluster when it is started.
-    Init {
-        #[command(flatten)]
-        directories: DataDirectories,
-        #[command(flatten)]
-        settling: SettleOptions,
-    },
     /// Join this machine to a cluster as a manager or a worker, depending on the token.
     ///
     /// If the manager or agent is running, it joins at once; otherwise it joins when started. For a running manager the
@@ -97,7 +86,7 @@ pub(crate) struct SettleOptions {
     wait: bool,
     /// Timeout of --wait.
     #[arg(long, default_value = "60s", value_parser = parse::std_duration, value_name = "DURATION")]
-    timeout: Duration,
+    pub(super) timeout: Duration,
     /// Hostname to register [default: the machine's]
     #[arg(long, env = "WARREN_HOSTNAME")]
     hostname: Option<String>,
@@ -111,7 +100,6 @@ impl SettleOptions {
 
 pub(super) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
-        Command::Init { directories, settling } => init(client, &directories, &settling).await,
         Command::Join { token, address, directories, settling } => {
             join::run(client, token.as_deref(), &address, &directories, &settling).await
         }
@@ -175,7 +163,11 @@ async fn is_manager_unjoined(client: &ClientArguments, directories: &DataDirecto
     answer.is_err_and(|status| Details::of(&status).cause == v1::Cause::NotInCluster)
 }
 
-async fn init(client: &ClientArguments, directories: &DataDirectories, settling: &SettleOptions) -> Result<(), Error> {
+pub(super) async fn init(
+    client: &ClientArguments,
+    directories: &DataDirectories,
+    settling: &SettleOptions,
+) -> Result<(), Error> {
     let waits = is_manager_unjoined(client, directories).await;
     let founded = formation::init(&directories.manager(), &settling.hostname())?;
     let directory = directories.manager();

@@ -45,6 +45,9 @@ impl Effect {
 }
 
 impl OriginArguments {
+    /// As with `--yes`.
+    pub(super) const AGREED: Self = Self { yes: true };
+
     /// Warns if a stack is from elsewhere, and asks at a terminal. Its data is deleted only with the user's consent.
     /// Returns the origin to record, if there is a new one.
     pub(super) fn check(
@@ -103,7 +106,7 @@ fn are_related(one: &StackOrigin, other: &StackOrigin) -> bool {
 /// A directory is the same as itself, and as that path in any checkout of its repository.
 fn of(directory: &Path) -> StackOrigin {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let machine = machine();
     let description = format!("{machine}:{}", directory.display());
     let mut ids = vec![description.clone()];
     if let [top, prefix] = &git(&directory, &["rev-parse", "--show-toplevel", "--show-prefix"])[..] {
@@ -117,6 +120,11 @@ fn of(directory: &Path) -> StackOrigin {
     StackOrigin { description, ids: ids.iter().map(|id| warren_image::digest(id.as_bytes())).collect() }
 }
 
+/// Returns this machine's hostname.
+pub(super) fn machine() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
 /// Returns the first lines of git's output; none without git, or outside of a repository.
 fn git(directory: &Path, arguments: &[&str]) -> Vec<String> {
     let output = Command::new("git").args(arguments).current_dir(directory).stdin(Stdio::null()).output();
@@ -125,7 +133,7 @@ fn git(directory: &Path, arguments: &[&str]) -> Vec<String> {
 }
 
 /// Returns the host and the path in a remote's URL, which are the same over SSH and HTTPS.
-fn repository_name(url: &str, machine: &str) -> String {
+pub(super) fn repository_name(url: &str, machine: &str) -> String {
     let (host, path) = match url.split_once("://") {
         Some((_, rest)) => rest.split_once('/').unwrap_or((rest, "")),
         None => url.split_once(':').unwrap_or(("", url)),

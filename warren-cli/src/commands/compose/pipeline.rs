@@ -1,4 +1,4 @@
-//! The way from a project to its objects in the cluster, for `up` and `run`: facts, builds, translation and files.
+//! The way from a project to its objects in the cluster, for `up`, `run` and `follow`: facts, builds, translation and files.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -47,6 +47,8 @@ pub(super) enum BuildPolicy {
     IfPossible,
     /// The same, unless it was built ahead or is deployed.
     IfMissing,
+    /// Like `IfPossible`, unless it is deployed.
+    Keep,
     Never,
 }
 
@@ -248,7 +250,7 @@ impl BuildPolicy {
     fn choose(self, build: &Build, built: Option<&str>) -> ImageChoice {
         let declared = |why: String| build.image.clone().map_or(ImageChoice::Missing(why), ImageChoice::Existing);
         match (self, built, missing_context(build)) {
-            (Self::Never | Self::IfMissing, Some(image), _) => ImageChoice::Existing(image.to_owned()),
+            (Self::Never | Self::IfMissing | Self::Keep, Some(image), _) => ImageChoice::Existing(image.to_owned()),
             (Self::Never, None, _) => {
                 declared("has not been built, and the service has no `image`: run without --no-build".to_owned())
             }

@@ -2,7 +2,7 @@
 
 use std::{
     env, fs, io,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use clap::Args;
@@ -58,22 +58,49 @@ impl ProjectArguments {
 
     /// Reads the project, with the profiles of `services` active, and prints its warnings.
     pub(crate) fn load(&self, services: &[String]) -> Result<Project, Error> {
-        let variables =
-            env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let standard_input = self.files.iter().find(|file| input::is_stdin(file));
         let project = warren_compose_file::load(&Options {
-            working_directory: working_directory()?,
+            standard_input: standard_input.map(|file| read_standard_input(file)).transpose()?,
+            services: services.to_vec(),
+            ..self.options(working_directory()?)
+        })?;
+        project.warnings.iter().for_each(|warning| output::warn(&warning.to_string()));
+        Ok(project)
+    }
+
+    /// Reads the project as if the command ran in another directory, and prints nothing.
+    pub(super) fn load_in(&self, directory: &Path) -> Result<Project, Error> {
+        let mut options = self.options(directory.to_owned());
+        options.environment.insert("PWD".to_owned(), directory.display().to_string());
+        let project = warren_compose_file::load(&options)?;
+        // The search for a file goes on in the directories above, which are not the repository's.
+        if self.files.is_empty() && !project.files.iter().all(|file| file.starts_with(directory)) {
+            return Err(Error::Usage("the repository has no compose.yaml at its top: set --file".to_owned()));
+        }
+        Ok(project)
+    }
+
+    /// Returns the project's directory as the options give it, without `./`. It is empty for the working directory.
+    pub(super) fn relative_directory(&self) -> String {
+        let of_file = || self.files.first()?.parent();
+        let directory = self.project_directory.as_deref().or_else(of_file).unwrap_or(Path::new(""));
+        PathBuf::from_iter(directory.components().filter(|part| *part != Component::CurDir)).display().to_string()
+    }
+
+    fn options(&self, working_directory: PathBuf) -> Options {
+        let variables =
+            env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        Options {
+            working_directory,
             files: self.files.clone(),
             name: self.project_name.clone(),
             profiles: self.profiles.clone(),
             env_files: self.env_files.clone(),
             project_directory: self.project_directory.clone(),
             environment: variables.collect(),
-            standard_input: standard_input.map(|file| read_standard_input(file)).transpose()?,
-            services: services.to_vec(),
-        })?;
-        project.warnings.iter().for_each(|warning| output::warn(&warning.to_string()));
-        Ok(project)
+            standard_input: None,
+            services: Vec::new(),
+        }
     }
 }
 

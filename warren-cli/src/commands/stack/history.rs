@@ -24,10 +24,11 @@ pub(super) async fn list(client: &ClientArguments, wanted: &ListArguments) -> Re
         return Ok(());
     }
     let row = |revision: v1::StackRevision| {
-        let source = match revision.restores_revision {
+        let source = match (&revision.commit, revision.restores_revision) {
             _ if revision.drift => "changes outside of apply".to_owned(),
-            0 => "apply".to_owned(),
-            number => format!("rollback to {number}"),
+            (Some(commit), _) => commit.to_string(),
+            (None, 0) => "apply".to_owned(),
+            (None, number) => format!("rollback to {number}"),
         };
         let actor = revision.actor.map_or_else(|| "-".to_owned(), |actor| actor.id);
         let cells = [revision.number.to_string(), output::ago(revision.created_at.as_ref()), actor, source];

@@ -64,7 +64,7 @@ pub(super) fn has_trouble(report: &v1::GetFindingsResponse, conditions: impl Int
 }
 
 /// Makes a paragraph of one line, which may contain untrusted text.
-fn sentence(line: &str) -> Vec<String> {
+pub(super) fn sentence(line: &str) -> Vec<String> {
     vec![output::printable(line).into_owned()]
 }
 

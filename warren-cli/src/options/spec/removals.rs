@@ -24,6 +24,8 @@ enum Setting {
     Updates,
     /// Stop autoscaling, and return to --replicas.
     Autoscale,
+    /// Stop following the image's tag.
+    FollowImage,
 }
 
 #[derive(Args, Debug)]
@@ -89,6 +91,7 @@ impl Removals {
                 Setting::Health => container.health_check = None,
                 Setting::Readiness => (container.readiness, container.ready_timeout) = Default::default(),
                 Setting::Autoscale => spec.autoscale = None,
+                Setting::FollowImage => spec.follow_image = None,
                 Setting::Lease => container.lease = None,
                 Setting::Updates => (spec.update_config, spec.drain_delay) = (None, None),
             }

@@ -127,6 +127,12 @@ pub(crate) struct ServiceOptions {
     drain_delay: Option<pbjson_types::Duration>,
     #[command(flatten)]
     updates: UpdateOptions,
+    /// Check the image's tag at this interval, like 5m, and update the service when it names another digest.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
+    follow_image: Option<pbjson_types::Duration>,
+    /// How long the tag must have named a digest before it is deployed, like 1h [default: 0s]
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
+    follow_image_min_age: Option<pbjson_types::Duration>,
     #[command(flatten)]
     autoscale: AutoscaleOptions,
 }
@@ -144,6 +150,12 @@ impl ServiceOptions {
         set(&mut spec.drain_delay, self.drain_delay);
         merge(&mut spec.ports, self.publish.concat(), port_key);
         merge(&mut spec.allow_from, self.allow_from, String::clone);
+
+        if self.follow_image.is_some() || self.follow_image_min_age.is_some() {
+            let following = spec.follow_image.get_or_insert_default();
+            set(&mut following.every, self.follow_image);
+            set(&mut following.min_age, self.follow_image_min_age);
+        }
 
         let restart = spec.restart.get_or_insert_default();
         let (condition, attempts) = self.restart.unzip();

@@ -1,0 +1,368 @@
+//! `warren compose follow`: keeps a stack at the head of a Git branch (ADR 78).
+//!
+//! Each round reads the stack's *source* (the commit that it is at), fetches the branch, and decides on a [`Step`]. The
+//! apply succeeds only if the source is still what was read. So a follower with an older commit overwrites no newer one, and
+//! none repeats a commit that has just been rolled back. A follower itself remembers nothing that matters.
+
+mod checkout;
+mod remote;
+mod step;
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+use tonic::{Code, Status};
+use warren_compose_file::Project;
+use warren_manifest::parse;
+use warren_proto::v1::{self, PlanAction};
+use warren_spec::Stack;
+
+use self::{checkout::Checkout, remote::GitRemote, step::Step};
+use super::{
+    origin::{self, Effect, OriginArguments},
+    pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
+    project::ProjectArguments,
+    request::{ProjectRequest, Scope},
+};
+use crate::{
+    client::ClientArguments,
+    content::build::BuildArguments,
+    error::Error,
+    objects::{request_id, stack},
+    output::{self, plan, printable, say},
+    waiting::{self, WaitArguments},
+};
+
+/// The first schema in which stacks have a source.
+const SCHEMA: u32 = 20;
+
+/// The most bytes of an error that are stored with a commit.
+const MAX_ERROR: usize = 2000;
+
+/// A service that has left the branch is removed. Its volumes stay.
+const SCOPE: Scope<'_> = Scope { remove_orphans: true, only: &[], only_creates: false };
+
+#[derive(Args, Debug)]
+#[command(mut_arg("wait", |wait| wait.requires("once")))]
+pub(super) struct Arguments {
+    /// Repository, as for `git clone`. Paths in the project options are relative to its top.
+    url: String,
+    /// Branch to follow [default: the repository's default branch]
+    #[arg(long, value_name = "NAME")]
+    branch: Option<String>,
+    /// File with an access token for HTTPS [default: Git's own credentials]
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Time between two checks.
+    #[arg(long, default_value = "30s", value_parser = interval, value_name = "DURATION")]
+    every: Duration,
+    /// Check once and exit; fails if the commit is invalid or was rolled back.
+    #[arg(long)]
+    once: bool,
+    /// Deploy even if the commit has failed before, or the stack is from another branch or directory.
+    #[arg(long, requires = "once")]
+    force: bool,
+    #[command(flatten)]
+    builder: BuildArguments,
+    #[command(flatten)]
+    wait: WaitArguments,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    match parse::std_duration(text)? {
+        every if every < Duration::from_secs(1) => Err("must be at least 1s".to_owned()),
+        every => Ok(every),
+    }
+}
+
+struct Follower<'a> {
+    arguments: &'a Arguments,
+    project: &'a ProjectArguments,
+    client: &'a ClientArguments,
+    checkout: Checkout,
+    /// The last commit that has failed for good while there was no stack to record that in.
+    unrecorded: Option<v1::StackSource>,
+}
+
+/// How a round has ended.
+enum Outcome {
+    /// With the client for its stack.
+    Deployed(v1::Commit, ClientArguments, v1::Plan),
+    /// With the sentence that says so.
+    NothingToDo(String),
+}
+
+/// Why a commit was not deployed.
+struct Setback {
+    error: Error,
+    /// Whether a registry has not had one of its images. A pipeline may still be building that.
+    lacks_image: bool,
+}
+
+pub(super) async fn run(
+    project: &ProjectArguments,
+    arguments: &Arguments,
+    client: &ClientArguments,
+) -> Result<(), Error> {
+    let remote = GitRemote::new(&arguments.url, arguments.token_file.clone())?;
+    let stack = named_stack(project, client).map(|stack| stack.to_string());
+    let checkout = Checkout::new(remote, arguments.branch.clone(), project.relative_directory(), stack)?;
+    let mut follower = Follower { arguments, project, client, checkout, unrecorded: None };
+    if arguments.once {
+        return match follower.round().await? {
+            Outcome::Deployed(_, client, plan) => waiting::planned(&client, &plan, arguments.wait).await,
+            Outcome::NothingToDo(why) => {
+                say!("{}", printable(&why));
+                Ok(())
+            }
+        };
+    }
+
+    let _exclusive = follower.checkout.claim().await?;
+    let mut last_said = String::new();
+    loop {
+        // It does not wait for rollouts: the manager judges them, and the next commit may be their fix.
+        let outcome = follower.round().await;
+        let line = match &outcome {
+            Ok(Outcome::Deployed(commit, client, _)) => up_to_date(&client.stack(), commit),
+            Ok(Outcome::NothingToDo(why)) => why.clone(),
+            Err(error) => error.to_string(),
+        };
+        match outcome {
+            _ if line == last_said => {}
+            Ok(Outcome::Deployed(..)) => {}
+            Ok(Outcome::NothingToDo(_)) => say!("{}", printable(&line)),
+            Err(_) => eprintln!("error: {}", output::printable_lines(&line)),
+        }
+        last_said = line;
+        tokio::time::sleep(arguments.every).await;
+    }
+}
+
+/// Returns the stack, if the options name it.
+fn named_stack(project: &ProjectArguments, client: &ClientArguments) -> Option<Stack> {
+    client.given_stack().cloned().or_else(|| project.project_name.as_deref().map(warren_compose::stack_name))
+}
+
+fn up_to_date(stack: &Stack, commit: &v1::Commit) -> String {
+    format!("stack {stack} is at {commit}")
+}
+
+/// Returns the error for a source whose commit has failed.
+fn failed(source: &v1::StackSource) -> Error {
+    let commit = source.commit.clone().unwrap_or_default();
+    let next = if source.retried { "" } else { "; it is not tried again, except with --once --force" };
+    Error::Follow(format!("{commit} {}{next}", source.failure().unwrap_or_default()))
+}
+
+impl Follower<'_> {
+    async fn round(&mut self) -> Result<Outcome, Error> {
+        let _turn = self.checkout.lock().await?;
+        // The sources first: the commit that is fetched afterwards is at least as new.
+        let stacks = stack::list(self.client).await?;
+        let head = self.checkout.update().await?;
+        let project = self.project.load_in(self.checkout.directory());
+
+        let stack = self.stack_of(project.as_ref().ok(), &head, &stacks);
+        let existing = stacks.iter().find(|listed| stack.as_ref().is_some_and(|stack| listed.name == stack.as_str()));
+        let expected = existing.and_then(|listed| listed.source.clone());
+        let known = expected.as_ref().or(self.unrecorded.as_ref());
+        let step = if self.arguments.force { Step::Deploy } else { Step::toward(&head, known) };
+        match (step, known) {
+            (Step::Hold, Some(known)) => return Err(failed(known)),
+            (Step::StandBy, Some(known)) => {
+                let at = up_to_date(&stack.unwrap_or_default(), &head.commit.unwrap_or_default());
+                return Ok(Outcome::NothingToDo(format!("{at}, which {} has deployed", known.follower)));
+            }
+            (Step::Refuse, Some(v1::StackSource { branch: Some(branch), .. })) => {
+                let why = format!("stack {} follows {branch}", stack.unwrap_or_default());
+                return Err(Error::Follow(format!("{why}: use `-p NAME` for another stack, or --once --force")));
+            }
+            _ => {}
+        }
+
+        let client = self.client.in_stack(stack.unwrap_or_default());
+        let change = v1::SourceChange { expected, source: Some(head) };
+        let attempt = match project {
+            Ok(project) => self.deploy(project, &change, step).await,
+            Err(error) => Err(error.into()),
+        };
+        match attempt {
+            Err(setback) if setback.is_about_commit() => {
+                let source = self.source_after(setback, step, &change);
+                match existing {
+                    Some(_) => record(&client, change.expected, &source).await?,
+                    None => self.unrecorded = Some(source.clone()),
+                }
+                Err(failed(&source))
+            }
+            outcome => outcome.map_err(|setback| setback.error),
+        }
+    }
+
+    /// Returns the stack of a project. If that cannot be read, it is the stack that has followed the branch so far.
+    fn stack_of(&self, project: Option<&Project>, head: &v1::StackSource, stacks: &[v1::Stack]) -> Option<Stack> {
+        let by_branch = || {
+            let sources = stacks.iter().filter_map(|stack| Some((&stack.name, stack.source.as_ref()?)));
+            let candidates = Vec::from_iter(sources.filter(|(_, source)| source.branch == head.branch));
+            match candidates[..] {
+                [(only, _)] => only.parse().ok(),
+                _ => candidates.iter().find(|(_, source)| source.follower == head.follower)?.0.parse().ok(),
+            }
+        };
+        let by_name = || Some(warren_compose::stack_name(&project?.name));
+        named_stack(self.project, self.client).or_else(by_name).or_else(by_branch)
+    }
+
+    async fn deploy(&self, mut project: Project, change: &v1::SourceChange, step: Step) -> Result<Outcome, Setback> {
+        if self.client.schema().await? < SCHEMA {
+            return Err(Error::Follow("cannot follow a branch until all managers run this version".to_owned()).into());
+        }
+        project.select(&[], true).map_err(Error::from)?;
+        if project.services().next().is_none() {
+            return Err(Error::Usage(format!("project {} has no active service", project.name)).into());
+        }
+        let builder = &self.arguments.builder;
+        let images = match step {
+            // Neither a build that is not reproducible nor a tag that moves may deploy one commit again and again.
+            Step::Repair => ImageOptions { builder, policy: BuildPolicy::Keep, pull: Some(PullOverride::Missing) },
+            _ => ImageOptions { builder, policy: BuildPolicy::IfPossible, pull: None },
+        };
+        let mut pipeline = Pipeline::start(project, self.client, images, SCOPE).await?;
+        if change.expected.is_none() || self.arguments.force {
+            pipeline.origin = self.new_origin(&pipeline)?;
+        }
+
+        let lacks_image = pipeline.facts.images.values().any(|image| !image.unavailable.is_empty());
+        let commit = change.source.as_ref().and_then(|source| source.commit.clone()).unwrap_or_default();
+        let unchanged = Outcome::NothingToDo(up_to_date(&pipeline.client.stack(), &commit));
+        if step == Step::Repair && lacks_image {
+            // Without what its images declare, the project would seem to have changed.
+            return Ok(unchanged);
+        }
+        match apply(&mut pipeline, &commit, change, step).await {
+            Ok(Some(plan)) => Ok(Outcome::Deployed(commit, pipeline.client, plan)),
+            Ok(None) => Ok(unchanged),
+            Err(error) => Err(Setback { error, lacks_image }),
+        }
+    }
+
+    /// Returns the origin to record when a stack begins to follow. Fails if the stack is that of an unrelated project.
+    fn new_origin(&self, Pipeline { project, deployed, .. }: &Pipeline<'_>) -> Result<Option<v1::StackOrigin>, Error> {
+        match &deployed.origin {
+            Some(other) if !self.arguments.force && origin::is_foreign(project, deployed) => {
+                Err(Error::Follow(format!(
+                    "project {} was deployed from {}: use `-p NAME` for a separate project, or --once --force to take it over",
+                    project.name, other.description
+                )))
+            }
+            _ => OriginArguments::AGREED.check(project, deployed, Effect::KeepsData),
+        }
+    }
+
+    /// Returns the source that records a setback.
+    fn source_after(&self, setback: Setback, step: Step, change: &v1::SourceChange) -> v1::StackSource {
+        let mut error = setback.error.to_string().replace(&format!("{}/", self.checkout.directory().display()), "");
+        error.truncate(error.floor_char_boundary(MAX_ERROR));
+        // A commit that has been deployed is valid: its `--env-file` may be missing. But no build is repeated.
+        let may_pass = setback.lacks_image || step == Step::Repair;
+        let retried = may_pass && !matches!(setback.error, Error::Builder(_));
+        v1::StackSource { error, retried, ..change.source.clone().unwrap_or_default() }
+    }
+}
+
+/// Builds, pushes and applies a project, and prints what that changes. Returns `None` if a repair finds nothing to do.
+async fn apply(
+    pipeline: &mut Pipeline<'_>,
+    commit: &v1::Commit,
+    change: &v1::SourceChange,
+    step: Step,
+) -> Result<Option<v1::Plan>, Error> {
+    let send = async |pipeline: &Pipeline<'_>, request: &ProjectRequest, dry_run: bool| {
+        // A job that has failed runs again for a new commit, and not in each round.
+        let start_ended = step == Step::Deploy;
+        let proto = v1::ApplyRequest { dry_run, start_ended, source: Some(change.clone()), ..request.to_proto() };
+        Ok::<_, Error>(request.explain(pipeline.apply(request, proto).await?))
+    };
+    let translate = |pipeline: &mut Pipeline<'_>| {
+        let translation = pipeline.translate();
+        if step == Step::Deploy {
+            pipeline.warn(&translation);
+        }
+        ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, SCOPE)
+    };
+
+    // What can be refused is refused before anything is built.
+    let request = translate(pipeline)?;
+    let expected = send(pipeline, &request, true).await?;
+    let stack = pipeline.client.stack();
+    match step {
+        Step::Repair if !expected.objects.iter().any(is_change) => return Ok(None),
+        Step::Repair => say!("{}", printable(&format!("stack {stack} differs from {commit}; restoring it"))),
+        _ => say!("{}", printable(&format!("deploying {commit} to stack {stack}"))),
+    }
+    pipeline.project.warnings.iter().for_each(|warning| output::warn(&warning.to_string()));
+
+    pipeline.build().await?;
+    let request = translate(pipeline)?;
+    pipeline.push_files(&request).await?;
+    let applied = send(pipeline, &request, false).await?;
+    for object in applied.objects.iter().filter(|object| is_change(object)) {
+        output::warn_all(&object.warnings);
+        for line in plan::lines(object, false).into_iter().chain(plan::details(object)) {
+            say!("  {}", printable(&line));
+        }
+    }
+    if !applied.objects.iter().any(is_change) {
+        say!("  it changes nothing");
+    }
+    Ok(Some(applied))
+}
+
+fn is_change(object: &v1::PlannedObject) -> bool {
+    matches!(object.action(), PlanAction::Create | PlanAction::Update | PlanAction::Delete)
+}
+
+/// Records a commit that cannot be deployed, which makes it a problem of its stack.
+async fn record(
+    client: &ClientArguments,
+    expected: Option<v1::StackSource>,
+    source: &v1::StackSource,
+) -> Result<(), Error> {
+    // Followers that retry one commit would otherwise take turns at writing their errors.
+    let is_recorded_by_another = expected.as_ref().is_some_and(|known| {
+        known.retried && source.retried && known.commit == source.commit && known.follower != source.follower
+    });
+    if is_recorded_by_another {
+        return Ok(());
+    }
+    let source = Some(v1::SourceChange { expected, source: Some(source.clone()) });
+    let stack = client.stack().to_proto();
+    client
+        .stacks()
+        .await?
+        .apply(v1::ApplyRequest { stack, source, request_id: request_id(), ..Default::default() })
+        .await?;
+    Ok(())
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Self {
+        Self { error, lacks_image: false }
+    }
+}
+
+impl Setback {
+    /// Whether the fault is with the commit, rather than with the network, this machine, or another follower's turn.
+    fn is_about_commit(&self) -> bool {
+        let is_refusal = |status: &Status| {
+            use Code::{AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied};
+            matches!(status.code(), AlreadyExists | FailedPrecondition | InvalidArgument | PermissionDenied)
+        };
+        match &self.error {
+            Error::Usage(_) | Error::Builder(_) | Error::Image(_) | Error::NoLocalImage(_) => true,
+            Error::Refused(status) => is_refusal(status),
+            _ => false,
+        }
+    }
+}

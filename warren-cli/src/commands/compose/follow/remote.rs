@@ -1,0 +1,120 @@
+//! Runs the system's `git` for a repository, and keeps its token out of arguments, files and messages.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use percent_encoding::percent_decode_str;
+use tokio::process::Command;
+
+use crate::{content::input, error::Error};
+
+/// The longest that one command may take. A server that has stopped answering must not stop the follower.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Answers Git's request for credentials from the environment; see gitcredentials(7).
+const HELPER: &str = r#"!f() { printf 'username=%s\npassword=%s\n' "$WARREN_GIT_USER" "$WARREN_GIT_PASSWORD"; }; f"#;
+
+/// GitHub, GitLab and Gitea take a token with any user name.
+const DEFAULT_USER: &str = "warren";
+
+/// A shorter user name or password is no token, and hiding it would garble messages.
+const MIN_TOKEN: usize = 8;
+
+/// A repository.
+pub(super) struct GitRemote {
+    /// Without the user and the password of HTTP.
+    pub(super) url: String,
+    user: Option<String>,
+    password: Option<String>,
+    token_file: Option<PathBuf>,
+}
+
+impl GitRemote {
+    pub(super) fn new(url: &str, token_file: Option<PathBuf>) -> Result<Self, Error> {
+        let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
+            if token_file.is_some() {
+                return Err(Error::Usage("--token-file needs a URL that begins with https://".to_owned()));
+            }
+            // Git runs in the checkout, where a relative path would mean something else.
+            let url = fs::canonicalize(url).map_or_else(|_| url.to_owned(), |path| path.display().to_string());
+            return Ok(Self { url, user: None, password: None, token_file });
+        };
+        // The last `@`, because people paste tokens without escaping them.
+        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        let decoded =
+            |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).decode_utf8_lossy().into_owned());
+        Ok(Self { url: format!("{scheme}://{location}"), user: decoded(user), password: decoded(password), token_file })
+    }
+
+    /// Runs Git in a directory, and returns its output.
+    pub(super) async fn git(&self, directory: &Path, arguments: &[&str]) -> Result<String, Error> {
+        let password = self.password()?;
+        let mut git = Command::new("git");
+        git.args(self.credential_options(password.is_some())).args(arguments).current_dir(directory);
+        // A hook that runs this command has these set for its own repository.
+        for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
+            git.env_remove(variable);
+        }
+        git.env("WARREN_GIT_USER", self.user.as_deref().unwrap_or(DEFAULT_USER));
+        git.env("WARREN_GIT_PASSWORD", password.as_deref().unwrap_or_default());
+        git.env("GIT_TERMINAL_PROMPT", "0").stdin(Stdio::null()).kill_on_drop(true);
+
+        let failed = |why: String| Error::Git(format!("git {} failed for {}: {why}", arguments[0], self.url));
+        let output = match tokio::time::timeout(TIMEOUT, git.output()).await {
+            Ok(output) => output.map_err(|error| Error::Git(format!("cannot run git: {error}")))?,
+            Err(_) => return Err(failed(format!("no answer in {} s", TIMEOUT.as_secs()))),
+        };
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        let mut why = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+        // Some servers take the token as the user's name.
+        if let Some(token) = password.as_ref().or(self.user.as_ref()).filter(|token| token.len() >= MIN_TOKEN) {
+            why = why.replace(token, "(hidden)");
+        }
+        Err(failed(why))
+    }
+
+    /// Reads the file anew each time, so that a token can be replaced.
+    fn password(&self) -> Result<Option<String>, Error> {
+        let Some(path) = &self.token_file else { return Ok(self.password.clone()) };
+        let text = input::text_of(path.clone(), |path| input::read(path, warren_input::MAX_FILE));
+        Ok(Some(text.map_err(|error| Error::Git(error.to_string()))?.trim().to_owned()))
+    }
+
+    /// Returns the options that give Git the credentials for this server, and for no other that a submodule may name.
+    fn credential_options(&self, has_password: bool) -> Vec<String> {
+        if !has_password && self.user.is_none() {
+            return Vec::new();
+        }
+        let server = self.url.split('/').take(3).collect::<Vec<_>>().join("/");
+        let key = format!("credential.{server}.helper");
+        // An empty value removes the user's own helpers, which would store the token.
+        let helpers = if has_password { &["", HELPER][..] } else { &[HELPER] };
+        helpers.iter().flat_map(|helper| ["-c".to_owned(), format!("{key}={helper}")]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_taken_out_of_a_url() {
+        for (url, user, password) in [
+            ("https://git.example.com/a/shop.git", None, None),
+            ("https://token@git.example.com/a/shop.git", Some("token"), None),
+            ("https://ci:a%40b@git.example.com/a/shop.git", Some("ci"), Some("a@b")),
+            ("https://ci:a/b@c:d@git.example.com/a/shop.git", Some("ci"), Some("a/b@c:d")),
+        ] {
+            let remote = GitRemote::new(url, None).expect("valid");
+            assert_eq!(remote.url, "https://git.example.com/a/shop.git");
+            assert_eq!((remote.user.as_deref(), remote.password.as_deref()), (user, password));
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Decides what a follower does with the head of its branch. No I/O.
+
+use warren_proto::v1::StackSource;
+
+/// What a follower does in a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The commit is new to the stack: build it and apply it.
+    Deploy,
+    /// This follower has deployed the commit: apply it again if the stack differs from it.
+    Repair,
+    /// Another follower has. Its variables may differ, so only that one repairs the stack.
+    StandBy,
+    /// The commit is invalid or was rolled back: wait for the next one.
+    Hold,
+    /// The stack follows another branch.
+    Refuse,
+}
+
+impl Step {
+    /// `known` is the stack's source. Any other commit counts as new, also an older one after a force-push.
+    pub(super) fn toward(head: &StackSource, known: Option<&StackSource>) -> Self {
+        let id = |source: &StackSource| source.commit.as_ref().map(|commit| commit.id.clone());
+        match known {
+            None => Self::Deploy,
+            Some(known) if known.branch != head.branch => Self::Refuse,
+            Some(known) if id(known) != id(head) => Self::Deploy,
+            Some(known) if known.retried && known.rollback.is_empty() => Self::Deploy,
+            Some(known) if known.failure().is_some() => Self::Hold,
+            Some(known) if known.follower != head.follower => Self::StandBy,
+            Some(_) => Self::Repair,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_commit_is_deployed_once_and_repaired_only_by_its_follower() {
+        let source = |differences: Value| {
+            let mut fields = json!({"branch": {"name": "main"}, "commit": {"id": "b"}, "follower": "here"});
+            fields.as_object_mut().expect("an object").extend(differences.as_object().cloned().expect("an object"));
+            from_value::<StackSource>(fields).expect("a source")
+        };
+        let head = source(json!({}));
+        assert_eq!(Step::toward(&head, None), Step::Deploy);
+        for (known, step) in [
+            (json!({}), Step::Repair),
+            (json!({"follower": "there"}), Step::StandBy),
+            (json!({"commit": {"id": "a"}, "follower": "there", "rollback": "it failed"}), Step::Deploy),
+            (json!({"error": "bad key"}), Step::Hold),
+            (json!({"rollback": "it failed"}), Step::Hold),
+            (json!({"error": "no image", "retried": true}), Step::Deploy),
+            (json!({"error": "no image", "retried": true, "rollback": "by hand"}), Step::Hold),
+            (json!({"branch": {"name": "next"}, "commit": {"id": "a"}}), Step::Refuse),
+        ] {
+            assert_eq!(Step::toward(&head, Some(&source(known.clone()))), step, "{known}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! `warren node add`: makes another machine a member, through SSH.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use warren_manifest::parse;
+use warren_proto::v1;
+
+use crate::{
+    client::ClientArguments,
+    error::Error,
+    objects::node,
+    output::{printable, say},
+    remote::{self, Machine, PackageArguments, checks::Expectations, readiness},
+};
+
+/// The first schema whose managers say which networks the cluster has, and which nodes a node reaches.
+const SCHEMA: u32 = 20;
+
+/// The token is used at once.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(120);
+
+const JOIN: &str = r#"WARREN_JOIN_TOKEN=$token warren cluster join --wait --timeout "$timeout" -- "$address""#;
+
+#[derive(Args, Debug)]
+pub(crate) struct Arguments {
+    /// The machine, as for `ssh`, optionally with :PORT. The user must be root, or be allowed to use sudo.
+    #[arg(value_name = "USER@HOST")]
+    destination: String,
+    /// What the machine becomes.
+    #[arg(long, value_enum, default_value = "worker")]
+    role: MachineRole,
+    #[command(flatten)]
+    package: PackageArguments,
+    /// How long to wait for the node, once Warren is installed.
+    #[arg(long, default_value = "60s", value_parser = parse::std_duration, value_name = "DURATION")]
+    timeout: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum MachineRole {
+    /// It runs containers, and has a copy of the cluster's state.
+    Manager,
+    /// It runs containers.
+    Worker,
+}
+
+pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let info = cluster_info(client).await?;
+    if info.schema < SCHEMA {
+        return Err(Error::Usage("cannot add a node until all managers run this version".to_owned()));
+    }
+    // Only admins may, so others are refused before a machine is changed.
+    client.cluster().await?.list_join_tokens(v1::ListJoinTokensRequest::default()).await?;
+    let nodes = node::list(client).await?;
+
+    let addresses: Vec<_> = info.managers.iter().map(|manager| manager.address.clone()).collect();
+    let machine = Machine::connect(&arguments.destination, &addresses).await?;
+    machine.refuse_other_cluster(Some(&info.cluster_id))?;
+    let is_manager = arguments.role == MachineRole::Manager;
+    machine.prepare(&arguments.package, &Expectations { is_manager, cluster: Some((&info, &nodes)) }).await?;
+
+    // A certificate alone is not enough: its member may have been removed, which `cluster join` then explains.
+    let [manager_id, node_id] =
+        [&machine.survey.manager, &machine.survey.agent].map(|it| it.identity.as_ref().map(|it| &it.id));
+    let has_manager = info.managers.iter().any(|manager| Some(&manager.id.to_string()) == manager_id);
+    let has_node = nodes.iter().any(|node| Some(&node.id) == node_id);
+    if !has_manager && (is_manager || !has_node) {
+        join(&machine, client, &arguments).await?;
+    }
+
+    let node = readiness::wait(&machine, client, arguments.timeout).await?;
+    let role = if is_manager || has_manager { "manager" } else { "worker" };
+    say!("{role} {} is ready, and reaches the other nodes", printable(readiness::hostname(&node)));
+    if is_manager && cluster_info(client).await?.managers.len() == 2 {
+        say!("add a third manager: two do not survive the loss of one");
+    }
+    Ok(())
+}
+
+async fn cluster_info(client: &ClientArguments) -> Result<v1::GetClusterInfoResponse, Error> {
+    Ok(client.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner())
+}
+
+async fn join(machine: &Machine, client: &ClientArguments, arguments: &Arguments) -> Result<(), Error> {
+    let role = match arguments.role {
+        MachineRole::Manager => v1::Role::Manager,
+        MachineRole::Worker => v1::Role::Worker,
+    };
+    let request = v1::GenerateJoinTokenRequest { role: role.into(), lifetime: Some(TOKEN_LIFETIME.into()) };
+    let token = client.cluster().await?.generate_join_token(request).await?.into_inner().token;
+
+    // The checks have found one.
+    let address = machine.survey.reached_managers.first().map_or("", String::as_str);
+    machine.report(&format!("joining the cluster at {address}"));
+    let timeout = remote::seconds(arguments.timeout);
+    let joined = machine.run(JOIN, &[("token", &token), ("address", address), ("timeout", &timeout)]).await;
+    match joined {
+        Err(Error::Machine { why, .. }) if role == v1::Role::Manager && why.contains("not ready after") => {
+            let port = machine.survey.api_port();
+            Err(machine
+                .error(format!("{why}; the other managers must reach its port {port}/tcp; then repeat this command")))
+        }
+        joined => joined.map(drop),
+    }
+}
