@@ -34,7 +34,7 @@ impl StackSource {
         match (self.error.as_str(), self.rollback.as_str()) {
             ("", "") => None,
             ("", rollback) => Some(format!("was undone: {rollback}")),
-            (error, _) if self.retried => Some(format!("cannot be deployed yet: {error}")),
+            (error, _) if self.will_retry => Some(format!("cannot be deployed yet: {error}")),
             (error, _) => Some(format!("cannot be deployed: {error}")),
         }
     }

@@ -241,6 +241,11 @@ impl ClientArguments {
         self.schema.get_or_try_init(ask).await.copied()
     }
 
+    /// Makes [`Self::schema`] ask again, for a command that outlasts an upgrade.
+    pub(crate) fn forget_schema(&mut self) {
+        self.schema = Arc::default();
+    }
+
     /// Connects for requests that name a stack. Fails if a manager may ignore that field, and act on `default`.
     async fn stack_connection(&self) -> Result<Connection, Error> {
         let stack = self.stack();

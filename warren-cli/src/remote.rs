@@ -16,8 +16,6 @@ pub(crate) mod readiness;
 mod ssh;
 pub(crate) mod survey;
 
-use std::time::Duration;
-
 use clap::Args;
 
 use self::{
@@ -73,6 +71,11 @@ impl Machine {
     /// Runs a script as root, with these variables. Returns its output.
     pub(crate) async fn run(&self, script: &str, variables: &[(&str, &str)]) -> Result<String, Error> {
         self.session.run(script, variables).await
+    }
+
+    /// Runs its `warren` against its own manager. Root's login, if it has one, may be for another cluster.
+    pub(crate) async fn warren(&self, arguments: &str, variables: &[(&str, &str)]) -> Result<String, Error> {
+        self.run(&format!("WARREN_MANAGER=unix:///run/warren/warren.sock warren {arguments}"), variables).await
     }
 
     /// Returns an error about this machine.
@@ -135,9 +138,4 @@ impl Machine {
         self.report(&format!("installing it with {installer}"));
         self.run(include_str!("remote/install.sh"), &[("directory", &directory), ("file", file)]).await.map(drop)
     }
-}
-
-/// Formats a time for `--timeout` of the machine's `warren`.
-pub(crate) fn seconds(timeout: Duration) -> String {
-    format!("{}s", timeout.as_secs().max(1))
 }

@@ -42,6 +42,9 @@ impl Team {
         let mut warren = World::binary("warren");
         warren.env("WARREN_IDENTITY", self.world.path("ci")).env("XDG_CACHE_HOME", self.world.path(home));
         warren.envs(self.git.environment()).envs(buildah_environment(&self.world)).env("IMAGE", image_name());
+        // This helper would keep any token that it is shown.
+        let store = format!("'credential.helper=store --file {}'", self.world.path(home).join("stored").display());
+        warren.env("GIT_CONFIG_PARAMETERS", store);
         warren
     }
 
@@ -73,6 +76,11 @@ impl Team {
         let problems: Vec<Value> = serde_json::from_str(&self.shown("problems --format json")).expect("JSON");
         let of_commits = problems.iter().filter(|problem| problem["kind"] == "commit_failed");
         of_commits.filter_map(|problem| problem["message"].as_str()).collect()
+    }
+
+    fn assert_no_token_in(&self, home: &str) {
+        let found = run("grep", &["-rl", &self.git.token, &self.world.path(home).display().to_string()]);
+        assert_eq!((found.code, found.stdout.as_str()), (1, ""));
     }
 
     /// Waits until the followers have had some rounds.
@@ -133,8 +141,7 @@ fn each_commit_is_tried_once_and_the_token_is_never_shown() {
 
     let shown = [follower.log(), team.shown("stack inspect shop --format json"), team.shown("events --all-stacks")];
     assert!(!shown.concat().contains(&team.git.token), "{shown:?}");
-    let stored = run("grep", &["-rl", &team.git.token, &team.world.path("first").display().to_string()]);
-    assert_eq!(stored.stdout, "");
+    team.assert_no_token_in("first");
     let wrong = url.replace(&team.git.token, "not-the-token");
     let refused = World::run(team.deployer("other").args(["compose", "follow", &wrong, "--once"])).failed(1);
     assert!(refused.contains("Authentication failed") && !refused.contains("not-the-token"), "{refused}");
@@ -154,6 +161,8 @@ fn two_followers_do_not_fight_and_only_a_rollback_outlasts_a_round() {
     let _ = team.shown("service wait shop/web");
     team.wait_for_rounds();
     assert_eq!(team.revisions(), 2, "{:?}", followers.each_ref().map(Process::log));
+
+    team.assert_no_token_in("second");
 
     let _ = team.shown("service scale shop/web 0");
     until("a follower has restored it", || {
@@ -208,4 +217,15 @@ fn a_commit_is_built_once_and_waits_for_an_image_that_is_not_pushed_yet() {
     assert!(once().stderr.contains("COPY missing"));
     let held = once().failed(1);
     assert!(held.contains("it is not tried again") && !held.contains("COPY missing"), "{held}");
+}
+
+#[test]
+fn an_invalid_commit_does_not_take_over_another_project() {
+    let team = Team::new(super::only_manager("follow-foreign"));
+    let _ = super::Project::new(&team.world, "services: {blog: {image: $IMAGE}}").compose("up").succeeded();
+    team.git.push("Mistype", &[("compose.yaml", "services: [")]);
+    assert!(team.once("-p shop").failed(1).contains("invalid YAML"));
+    team.git.push("Open the shop", &[("compose.yaml", "services: {web: {image: $IMAGE}}")]);
+    assert!(team.once("-p shop").failed(1).contains("project shop was deployed from"));
+    assert!(team.once("-p shop --force").succeeded().contains("service blog removed"));
 }

@@ -106,7 +106,7 @@ fn checks_write_nothing_wake_nobody_and_pause_when_the_registry_says_so() {
 
     cluster.is_limited.store(true, Ordering::Relaxed);
     let log = || world.manager.as_ref().expect("it runs").log();
-    until("a check is refused", || log().contains("could not check a followed tag").then_some(()));
+    until("a check is refused", || log().contains("Limited(3600s)").then_some(()));
     let requests = cluster.gateway.count("/v2/");
     world.wait_for_reports(8);
     assert_eq!(cluster.gateway.count("/v2/"), requests);

@@ -36,6 +36,7 @@ pub(super) struct Findings {
 pub(super) fn check(machine: &Survey, expected: &Expectations<'_>) -> Findings {
     let mut findings = Findings::default();
     findings.check_system(machine);
+    findings.check_data_directories(machine);
     findings.check_clock(machine);
     findings.check_ports(machine, expected.is_manager);
     findings.check_networks(machine, expected.cluster.map(|(info, _)| info));
@@ -69,6 +70,14 @@ impl Findings {
         }
         if !machine.has_btf {
             self.warnings.push("its kernel has no BTF: containers will run, but without kernel timings".to_owned());
+        }
+    }
+
+    /// Only the default directories are surveyed. A member of any cluster may be in another.
+    fn check_data_directories(&mut self, Survey { manager, agent, has_cluster, .. }: &Survey) {
+        let is_set = [manager, agent].iter().any(|daemon| daemon.settings.get("data-dir").is_some());
+        if is_set || (*has_cluster && manager.identity.is_none()) {
+            self.faults.push("Warren has a data directory of its own there: set the machine up by hand".to_owned());
         }
     }
 

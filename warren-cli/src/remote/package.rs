@@ -53,6 +53,12 @@ impl Package {
             Some((directory, name)) => (directory, Some(name)),
             None => (".", Some(source)),
         };
+        if source
+            .split_once("://")
+            .is_some_and(|(_, rest)| rest.split('/').next().is_some_and(|host| host.contains('@')))
+        {
+            return Err("the package's URL has credentials, which others could see: put them in ~/.netrc".to_owned());
+        }
         if source.starts_with("http://") {
             output::warn("over HTTP, the checksum does not show that the package is genuine: use HTTPS");
         }
@@ -106,7 +112,16 @@ async fn read(location: &str) -> Result<Vec<u8>, String> {
         return tokio::fs::read(location).await.map_err(|error| format!("cannot read {location}: {error}"));
     }
     let mut curl = Command::new("curl");
-    curl.args(["--fail", "--silent", "--show-error", "--location", "--globoff", "--proto-redir", "=https"]);
+    curl.args([
+        "--fail",
+        "--silent",
+        "--show-error",
+        "--location",
+        "--netrc-optional",
+        "--globoff",
+        "--proto-redir",
+        "=https",
+    ]);
     curl.args(["--connect-timeout", "30", "--speed-time", "60", "--url", location]).stdin(Stdio::null());
     let output = curl.output().await.map_err(|error| format!("cannot run curl to download the package: {error}"))?;
     if !output.status.success() {

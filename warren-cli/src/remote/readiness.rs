@@ -48,6 +48,27 @@ pub(crate) async fn wait(machine: &Machine, client: &ClientArguments, timeout: D
     }
 }
 
+/// Waits until the machine's manager is a member of Raft and hears from a leader, which proves its port to be open.
+pub(crate) async fn wait_for_manager(machine: &Machine, timeout: Duration) -> Result<(), Error> {
+    machine.report("waiting for the manager");
+    let began = Instant::now();
+    loop {
+        let printed = machine.warren("cluster info --format json 2>/dev/null || true", &[]).await?;
+        let info: v1::GetClusterInfoResponse = serde_json::from_str(&printed).unwrap_or_default();
+        if info.leader_id != 0 && info.managers.iter().any(|manager| manager.id == info.manager_id) {
+            return Ok(());
+        }
+        if began.elapsed() >= timeout {
+            return Err(machine.error(format!(
+                "its manager has no leader after {} s: let the other managers reach its port {}/tcp, then repeat this command",
+                timeout.as_secs(),
+                machine.survey.api_port()
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Returns the node, or why it does not work yet.
 async fn examine(client: &ClientArguments, id: &str) -> Result<Result<v1::Node, String>, Error> {
     let nodes = node::list(client).await?;

@@ -38,8 +38,10 @@ pub(crate) struct Survey {
     pub(crate) agent: Daemon,
     /// The addresses of the managers that it can connect to.
     pub(crate) reached_managers: Vec<String>,
-    /// Whether `cluster init --ssh` has begun on it, and not logged anybody in yet.
+    /// Whether `cluster init --ssh` has begun on it within the last day, and not logged anybody in yet.
     pub(crate) has_unfinished_init: bool,
+    /// Whether a manager of some cluster answers at its socket.
+    pub(super) has_cluster: bool,
 }
 
 /// The manager or the agent of a machine, installed or not.
@@ -93,6 +95,7 @@ impl Survey {
             agent: lines.daemon("agent")?,
             reached_managers: lines.all("reaches").map(str::to_owned).collect(),
             has_unfinished_init: has("unfinished-init"),
+            has_cluster: has("cluster"),
         })
     }
 

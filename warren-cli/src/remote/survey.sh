@@ -17,7 +17,8 @@ for program in apt-get dnf warren; do command -v "$program" >/dev/null && echo "
 [ -d /run/systemd/system ] && echo systemd | show has
 [ -e /sys/kernel/btf/vmlinux ] && echo btf | show has
 grep -q ' cgroup2 ' /proc/mounts && echo cgroup2 | show has
-[ -e /var/lib/warren/unfinished-init ] && echo unfinished-init | show has
+[ -n "$(find /var/lib/warren/unfinished-init -mmin -1440)" ] && echo unfinished-init | show has
+WARREN_MANAGER=unix:///run/warren/warren.sock timeout 10 warren cluster info >/dev/null && echo cluster | show has
 df -Pk /var/lib | tail -n 1 | show disk
 
 # 0A is the state LISTEN.

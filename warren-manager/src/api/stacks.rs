@@ -99,7 +99,7 @@ impl Stacks {
             objects: objects.iter().copied().map(name_of).collect(),
             status: Some(sum),
             updated_at: objects.iter().map(|object| object.updated_at()).max().map(Timestamp::to_proto),
-            source: state.stack_source(stack),
+            source: state.stack_source(stack).cloned(),
         }
     }
 }

@@ -164,10 +164,10 @@ impl<'a> Planner<'a> {
         }
         let source = validate::following::stack_source(change)?;
         let current = self.before.stack_source(self.stack);
-        if current != change.expected {
+        if current != change.expected.as_ref() {
             return Err(Rejection::Conflict(format!("the source of stack {}", self.stack)).into());
         }
-        if !self.changes.is_empty() || current.as_ref() != Some(&source) {
+        if !self.changes.is_empty() || current != Some(&source) {
             self.changes.push(self.of_stack(StackChange::SetSource(Box::new(source))));
         }
         Ok(())

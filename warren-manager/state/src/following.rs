@@ -13,32 +13,24 @@ use crate::ids::ServiceId;
 /// The most digests that are remembered of a service. Only the latest counts unless its tag moves backwards.
 const KEPT_DIGESTS: usize = 8;
 
-/// A stack's source, and how far the stack had come with it. Any later return to before that point undoes the commit.
+/// A stack's source, and the generations that its commit has given the stack's services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct FollowedCommit {
-    /// Without `rollback`, which is derived.
     source: v1::StackSource,
-    /// The number of the stack's latest revision.
-    stack_revision: u64,
-    /// The generation of each of its services.
+    /// Empty if the commit could not be deployed, so that no rollback concerns it.
     generations: BTreeMap<ServiceId, u64>,
 }
 
 impl State {
     /// Returns the commit that a stack is at, if it is followed.
     #[must_use]
-    pub fn stack_source(&self, stack: &Stack) -> Option<v1::StackSource> {
-        let followed = self.followed_commits.get(stack)?;
-        let rollback = self.rollback_of(stack, followed).unwrap_or_default();
-        Some(v1::StackSource { rollback, ..followed.source.clone() })
+    pub fn stack_source(&self, stack: &Stack) -> Option<&v1::StackSource> {
+        Some(&self.followed_commits.get(stack)?.source)
     }
 
-    /// Returns the followed stacks that nobody has applied other files to since their commit.
-    pub fn stacks_at_their_source(&self) -> impl Iterator<Item = &Stack> {
-        self.followed_commits.iter().filter_map(|(stack, followed)| {
-            let mut later = self.sources_after(stack, followed.stack_revision);
-            (!later.any(|source| matches!(source, RevisionSource::Apply(_)))).then_some(stack)
-        })
+    /// Returns the followed stacks, each with its source.
+    pub fn stack_sources(&self) -> impl Iterator<Item = (&Stack, &v1::StackSource)> {
+        self.followed_commits.iter().map(|(stack, followed)| (stack, &followed.source))
     }
 
     /// Returns the commit that has given a service a revision, as long as its stack's history has that.
@@ -65,19 +57,38 @@ impl State {
     }
 
     pub(super) fn set_stack_source(&mut self, stack: &Stack, source: &v1::StackSource) {
-        let services = self.services().filter(|service| service.stack == *stack);
-        let followed = FollowedCommit {
-            source: source.clone(),
-            stack_revision: self.stack_revisions(stack).last().map_or(0, |latest| latest.number),
-            generations: services.map(|service| (service.id.clone(), service.generation)).collect(),
-        };
-        if !followed.generations.is_empty() {
-            self.followed_commits.insert(stack.clone(), followed);
+        let deployed = self.services().filter(|service| service.stack == *stack && source.error.is_empty());
+        let generations = deployed.map(|service| (service.id.clone(), service.generation)).collect();
+        self.followed_commits.insert(stack.clone(), FollowedCommit { source: source.clone(), generations });
+        self.prune_following();
+    }
+
+    /// Notes what a new revision of a stack means for its commit.
+    pub(super) fn note_stack_revision(&mut self, stack: &Stack, made_by: &RevisionSource) {
+        let Some(FollowedCommit { source, .. }) = self.followed_commits.get_mut(stack) else { return };
+        match made_by {
+            RevisionSource::Rollback(_, number) if source.error.is_empty() => {
+                source.rollback = format!("the stack was rolled back to revision {number}");
+            }
+            RevisionSource::Apply(_) => source.overridden = true,
+            _ => {}
         }
     }
 
-    /// Remembers the digest that a service is about to leave by a rollback to `restored`.
-    pub(super) fn note_rolled_back_image(&mut self, restored: &Service) {
+    /// Notes that a service is about to return to an earlier `revision`, which is 0 if that is no longer kept.
+    pub(super) fn note_rollback(&mut self, restored: &Service, revision: u64, verdict: Option<&v1::Verdict>) {
+        self.note_rolled_back_image(restored);
+        let Some(followed) = self.followed_commits.get_mut(&restored.stack) else { return };
+
+        // A return to the commit's own generation, or to a later one, undoes something else: a new image, say.
+        let undoes_commit = followed.generations.get(&restored.id).is_some_and(|of_commit| revision < *of_commit);
+        if undoes_commit && followed.source.rollback.is_empty() {
+            let why = verdict.map(|verdict| format!(": {}", verdict.message)).unwrap_or_default();
+            followed.source.rollback = format!("service {} was rolled back{why}", restored.spec.name);
+        }
+    }
+
+    fn note_rolled_back_image(&mut self, restored: &Service) {
         let Some(current) = self.service(&restored.id).filter(|it| it.spec.follow_image.is_some()) else { return };
         let left = current.spec.container.image_digest.clone();
         let returned_to = &restored.spec.container.image_digest;
@@ -103,28 +114,63 @@ impl State {
             }
         }
     }
+}
 
-    fn sources_after(&self, stack: &Stack, number: u64) -> impl Iterator<Item = &RevisionSource> {
-        let later = self.stack_revisions(stack).iter().filter(move |revision| revision.number > number);
-        later.map(|revision| &revision.source)
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        Change, Rollback, SCHEMA_20, StackChange,
+        clock::Timestamp,
+        fixtures::{apply, founded, put, service},
+    };
+
+    /// Gives `web` a revision with another argument.
+    fn update(state: &mut State) {
+        let mut web = state.services().next().map_or_else(|| service("w", "web", 1), |known| Service::clone(known));
+        web.generation += u64::from(web.version > 0);
+        Arc::make_mut(&mut web.spec.container).args = vec![web.generation.to_string()];
+        apply(state, [put(web)]);
     }
 
-    /// Describes the rollback that has undone a commit, or a part of it.
-    fn rollback_of(&self, stack: &Stack, followed: &FollowedCommit) -> Option<String> {
-        for source in self.sources_after(stack, followed.stack_revision) {
-            if let RevisionSource::Rollback(_, number) = source {
-                return Some(format!("the stack was rolled back to revision {number}"));
-            }
-        }
-        followed.generations.iter().find_map(|(id, &generation)| {
-            // A rollback that returns to this generation, or to a later one, undoes something else: a new image, say.
-            let mut later = self.deployments_of(id).filter(|deployment| deployment.to > generation);
-            let rollback =
-                later.find(|deployment| deployment.restores.is_some_and(|restored| restored < generation))?;
+    /// A service at its second revision, with which a commit was recorded that has this error.
+    fn at_commit(error: &str) -> State {
+        let mut state = founded();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA_20)]);
+        update(&mut state);
+        update(&mut state);
+        let source = v1::StackSource { error: error.to_owned(), ..Default::default() };
+        apply(&mut state, [Change::Stack(Stack::DEFAULT, StackChange::SetSource(Box::new(source)))]);
+        state
+    }
 
-            let undone = self.deployments_of(id).rfind(|deployment| deployment.to < rollback.to);
-            let why = undone.and_then(|undone| undone.failure()).map(|verdict| format!(": {}", verdict.message));
-            Some(format!("service {} was rolled back{}", self.service(id)?.spec.name, why.unwrap_or_default()))
-        })
+    fn roll_back(state: &mut State, generation: u64, to: u64) {
+        let rollback = Rollback { service: "w".into(), generation, to, verdict: None, at: Timestamp(3) };
+        assert!(apply(state, [Change::RollBack(rollback)])[0].is_ok());
+    }
+
+    fn rollback(state: &State) -> &str {
+        &state.stack_source(&Stack::DEFAULT).expect("a source").rollback
+    }
+
+    #[test]
+    fn only_a_return_to_before_a_commit_undoes_it_and_that_is_not_forgotten() {
+        let mut state = at_commit("");
+        update(&mut state);
+        roll_back(&mut state, 3, 2);
+        assert_eq!(rollback(&state), "");
+
+        roll_back(&mut state, 4, 1);
+        (0..20).for_each(|_| update(&mut state));
+        assert_eq!(rollback(&state), "service web was rolled back");
+    }
+
+    #[test]
+    fn a_fix_that_waits_for_its_image_is_not_blamed_for_the_rollback_of_its_predecessor() {
+        let mut state = at_commit("no image");
+        roll_back(&mut state, 2, 1);
+        assert_eq!(rollback(&state), "");
     }
 }

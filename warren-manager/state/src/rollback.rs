@@ -96,7 +96,7 @@ impl State {
         restores: u64,
         verdict: Option<v1::Verdict>,
     ) -> Result<EventDraft, Rejection> {
-        self.note_rolled_back_image(&service);
+        self.note_rollback(&service, restores, verdict.as_ref());
         service.generation += 1;
         let revision = self.insert_revision(&service, self.revision);
         let content = revision.applied_to(&service.spec);

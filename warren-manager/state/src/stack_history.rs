@@ -193,7 +193,10 @@ impl State {
         change: &StackChange,
     ) -> Result<Option<EventDraft>, Rejection> {
         match change {
-            StackChange::Record(source) => self.record_stack(stack, source),
+            StackChange::Record(source) => {
+                self.note_stack_revision(stack, source);
+                self.record_stack(stack, source);
+            }
             StackChange::Retire(id) => return self.retire_secret(id).map(Some),
             StackChange::RestoreValue { kind, name, sequence } => {
                 return self.restore_value(stack, *kind, name, *sequence).map(Some);

@@ -12,7 +12,7 @@ use crate::{
     },
     error::Error,
     output::{printable, say},
-    remote::{self, Machine, PackageArguments, checks::Expectations, readiness},
+    remote::{Machine, PackageArguments, checks::Expectations, readiness},
 };
 
 /// The marker says that the machine's cluster is one of this command, which nobody has logged in to yet. Without it, a
@@ -21,9 +21,6 @@ const CREATE: &str = r#"
 mkdir -p /var/lib/warren && : >/var/lib/warren/unfinished-init || exit
 warren cluster init --wait --timeout "$timeout" >/dev/null || [ $? = 5 ]"#;
 const FINISH: &str = "rm -f /var/lib/warren/unfinished-init";
-
-/// Root's own login, if it has one, may be for another cluster.
-const OWN_MANAGER: &str = "export WARREN_MANAGER=unix:///run/warren/warren.sock";
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -37,7 +34,7 @@ pub(crate) struct Arguments {
     #[cfg(not(feature = "node"))]
     #[arg(long, default_value = "60s", value_parser = warren_manifest::parse::std_duration, value_name = "DURATION")]
     timeout: std::time::Duration,
-    /// Install Warren on this machine instead, and log in to it. The user must be root, or be allowed to use sudo.
+    /// Install Warren on another machine, create the cluster there, and log in to it. The user must be root, or be allowed to use sudo.
     #[arg(long, value_name = "USER@HOST", required = !cfg!(feature = "node"), help_heading = "Another machine")]
     #[cfg_attr(feature = "node", arg(conflicts_with_all = ["data_dir", "hostname"]))]
     ssh: Option<String>,
@@ -76,7 +73,10 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let logged_in = Login::load(&directory)?.filter(|login| !login.is_expired());
     let logged_in = logged_in.map(|login| login.credentials.identity().cluster);
     let machine = Machine::connect(arguments.ssh.as_deref().unwrap_or_default(), &[]).await?;
-    if !machine.survey.has_unfinished_init {
+    // A machine that has joined a cluster has not founded it.
+    let survey = &machine.survey;
+    let is_founder = survey.manager.identity.as_ref().map_or(survey.agent.identity.is_none(), |own| own.id == "1");
+    if !(survey.has_unfinished_init && is_founder) {
         machine.refuse_other_cluster(logged_in.as_deref())?;
     }
     if let Some(cluster) = &logged_in
@@ -91,7 +91,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 
     if logged_in.is_none() {
         machine.report("creating the cluster");
-        machine.run(CREATE, &[("timeout", &remote::seconds(timeout))]).await?;
+        machine.run(CREATE, &[("timeout", &format!("{}ms", timeout.as_millis()))]).await?;
         let own_name = env::var("USER").ok().and_then(|user| operator_name(&user).ok());
         let name = arguments.operator.or(own_name).unwrap_or_else(|| "admin".to_owned());
         log_in(&machine, &name, &directory).await?;
@@ -106,8 +106,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 
 /// Creates an admin on the machine, and logs in as that.
 async fn log_in(machine: &Machine, name: &str, directory: &Path) -> Result<(), Error> {
-    let warren =
-        async |command: &str| machine.run(&format!("{OWN_MANAGER}; warren {command}"), &[("name", name)]).await;
+    let warren = async |arguments: &str| machine.warren(arguments, &[("name", name)]).await;
     // An earlier attempt may have left its invitation. An operator who has logged in is somebody's, and stays.
     let operators: Vec<v1::Operator> = serde_json::from_str(&warren("operator ls --format json").await?)?;
     match operators.iter().find(|operator| operator.name == name) {

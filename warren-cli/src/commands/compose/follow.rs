@@ -78,9 +78,10 @@ fn interval(text: &str) -> Result<Duration, String> {
 struct Follower<'a> {
     arguments: &'a Arguments,
     project: &'a ProjectArguments,
-    client: &'a ClientArguments,
+    client: ClientArguments,
     checkout: Checkout,
-    /// The last commit that has failed for good while there was no stack to record that in.
+    /// The last commit that has failed while its stack had no source. Until a follower has deployed to a stack, that may
+    /// be another project's, or not exist.
     unrecorded: Option<v1::StackSource>,
 }
 
@@ -95,8 +96,8 @@ enum Outcome {
 /// Why a commit was not deployed.
 struct Setback {
     error: Error,
-    /// Whether a registry has not had one of its images. A pipeline may still be building that.
-    lacks_image: bool,
+    /// Whether the same commit may succeed later: a pipeline may still be building its image, or Docker be starting.
+    may_pass: bool,
 }
 
 pub(super) async fn run(
@@ -107,7 +108,7 @@ pub(super) async fn run(
     let remote = GitRemote::new(&arguments.url, arguments.token_file.clone())?;
     let stack = named_stack(project, client).map(|stack| stack.to_string());
     let checkout = Checkout::new(remote, arguments.branch.clone(), project.relative_directory(), stack)?;
-    let mut follower = Follower { arguments, project, client, checkout, unrecorded: None };
+    let mut follower = Follower { arguments, project, client: client.clone(), checkout, unrecorded: None };
     if arguments.once {
         return match follower.round().await? {
             Outcome::Deployed(_, client, plan) => waiting::planned(&client, &plan, arguments.wait).await,
@@ -151,15 +152,16 @@ fn up_to_date(stack: &Stack, commit: &v1::Commit) -> String {
 /// Returns the error for a source whose commit has failed.
 fn failed(source: &v1::StackSource) -> Error {
     let commit = source.commit.clone().unwrap_or_default();
-    let next = if source.retried { "" } else { "; it is not tried again, except with --once --force" };
+    let next = if source.will_retry { "" } else { "; it is not tried again, except with --once --force" };
     Error::Follow(format!("{commit} {}{next}", source.failure().unwrap_or_default()))
 }
 
 impl Follower<'_> {
     async fn round(&mut self) -> Result<Outcome, Error> {
         let _turn = self.checkout.lock().await?;
+        self.client.forget_schema();
         // The sources first: the commit that is fetched afterwards is at least as new.
-        let stacks = stack::list(self.client).await?;
+        let stacks = stack::list(&self.client).await?;
         let head = self.checkout.update().await?;
         let project = self.project.load_in(self.checkout.directory());
 
@@ -188,10 +190,10 @@ impl Follower<'_> {
             Err(error) => Err(error.into()),
         };
         match attempt {
-            Err(setback) if setback.is_about_commit() => {
-                let source = self.source_after(setback, step, &change);
-                match existing {
-                    Some(_) => record(&client, change.expected, &source).await?,
+            Err(setback) if setback.is_about_commit(step) => {
+                let source = self.source_after(setback, &change);
+                match change.expected {
+                    Some(expected) => record(&client, expected, &source).await?,
                     None => self.unrecorded = Some(source.clone()),
                 }
                 Err(failed(&source))
@@ -211,7 +213,7 @@ impl Follower<'_> {
             }
         };
         let by_name = || Some(warren_compose::stack_name(&project?.name));
-        named_stack(self.project, self.client).or_else(by_name).or_else(by_branch)
+        named_stack(self.project, &self.client).or_else(by_name).or_else(by_branch)
     }
 
     async fn deploy(&self, mut project: Project, change: &v1::SourceChange, step: Step) -> Result<Outcome, Setback> {
@@ -224,26 +226,32 @@ impl Follower<'_> {
         }
         let builder = &self.arguments.builder;
         let images = match step {
-            // Neither a build that is not reproducible nor a tag that moves may deploy one commit again and again.
+            // A build that is not reproducible would deploy one commit again and again.
             Step::Repair => ImageOptions { builder, policy: BuildPolicy::Keep, pull: Some(PullOverride::Missing) },
             _ => ImageOptions { builder, policy: BuildPolicy::IfPossible, pull: None },
         };
-        let mut pipeline = Pipeline::start(project, self.client, images, SCOPE).await?;
+        let mut pipeline = Pipeline::start(project, &self.client, images, SCOPE).await?;
         if change.expected.is_none() || self.arguments.force {
             pipeline.origin = self.new_origin(&pipeline)?;
         }
 
-        let lacks_image = pipeline.facts.images.values().any(|image| !image.unavailable.is_empty());
         let commit = change.source.as_ref().and_then(|source| source.commit.clone()).unwrap_or_default();
-        let unchanged = Outcome::NothingToDo(up_to_date(&pipeline.client.stack(), &commit));
-        if step == Step::Repair && lacks_image {
+        let stack = pipeline.client.stack();
+        let missing = pipeline.facts.images.values().map(|image| image.unavailable.clone()).find(|why| !why.is_empty());
+        if let (Step::Repair, Some(why)) = (step, &missing) {
             // Without what its images declare, the project would seem to have changed.
-            return Ok(unchanged);
+            return Err(Error::Follow(format!("cannot compare stack {stack} with {commit}: {why}")).into());
         }
+        if pipeline.has_images() {
+            pipeline.builder().await.map_err(|error| Setback { error, may_pass: true })?;
+        }
+
         match apply(&mut pipeline, &commit, change, step).await {
             Ok(Some(plan)) => Ok(Outcome::Deployed(commit, pipeline.client, plan)),
-            Ok(None) => Ok(unchanged),
-            Err(error) => Err(Setback { error, lacks_image }),
+            Ok(None) => Ok(Outcome::NothingToDo(up_to_date(&stack, &commit))),
+            // A build that has failed is never repeated.
+            Err(error @ Error::Builder(_)) => Err(error.into()),
+            Err(error) => Err(Setback { error, may_pass: missing.is_some() }),
         }
     }
 
@@ -261,13 +269,10 @@ impl Follower<'_> {
     }
 
     /// Returns the source that records a setback.
-    fn source_after(&self, setback: Setback, step: Step, change: &v1::SourceChange) -> v1::StackSource {
+    fn source_after(&self, setback: Setback, change: &v1::SourceChange) -> v1::StackSource {
         let mut error = setback.error.to_string().replace(&format!("{}/", self.checkout.directory().display()), "");
         error.truncate(error.floor_char_boundary(MAX_ERROR));
-        // A commit that has been deployed is valid: its `--env-file` may be missing. But no build is repeated.
-        let may_pass = setback.lacks_image || step == Step::Repair;
-        let retried = may_pass && !matches!(setback.error, Error::Builder(_));
-        v1::StackSource { error, retried, ..change.source.clone().unwrap_or_default() }
+        v1::StackSource { error, will_retry: setback.may_pass, ..change.source.clone().unwrap_or_default() }
     }
 }
 
@@ -281,7 +286,10 @@ async fn apply(
     let send = async |pipeline: &Pipeline<'_>, request: &ProjectRequest, dry_run: bool| {
         // A job that has failed runs again for a new commit, and not in each round.
         let start_ended = step == Step::Deploy;
-        let proto = v1::ApplyRequest { dry_run, start_ended, source: Some(change.clone()), ..request.to_proto() };
+        let mut proto = v1::ApplyRequest { dry_run, start_ended, source: Some(change.clone()), ..request.to_proto() };
+        // Only a new commit resolves tags, and not those that the leader follows: it knows which digests have failed.
+        let is_followed = |name: &String| request.services().any(|it| it.name == *name && it.follow_image.is_some());
+        proto.resolve_images.retain(|name| step == Step::Deploy && !is_followed(name));
         Ok::<_, Error>(request.explain(pipeline.apply(request, proto).await?))
     };
     let translate = |pipeline: &mut Pipeline<'_>| {
@@ -324,19 +332,12 @@ fn is_change(object: &v1::PlannedObject) -> bool {
 }
 
 /// Records a commit that cannot be deployed, which makes it a problem of its stack.
-async fn record(
-    client: &ClientArguments,
-    expected: Option<v1::StackSource>,
-    source: &v1::StackSource,
-) -> Result<(), Error> {
+async fn record(client: &ClientArguments, known: v1::StackSource, source: &v1::StackSource) -> Result<(), Error> {
     // Followers that retry one commit would otherwise take turns at writing their errors.
-    let is_recorded_by_another = expected.as_ref().is_some_and(|known| {
-        known.retried && source.retried && known.commit == source.commit && known.follower != source.follower
-    });
-    if is_recorded_by_another {
+    if known.will_retry && source.will_retry && known.commit == source.commit && known.follower != source.follower {
         return Ok(());
     }
-    let source = Some(v1::SourceChange { expected, source: Some(source.clone()) });
+    let source = Some(v1::SourceChange { expected: Some(known), source: Some(source.clone()) });
     let stack = client.stack().to_proto();
     client
         .stacks()
@@ -348,13 +349,17 @@ async fn record(
 
 impl From<Error> for Setback {
     fn from(error: Error) -> Self {
-        Self { error, lacks_image: false }
+        Self { error, may_pass: false }
     }
 }
 
 impl Setback {
-    /// Whether the fault is with the commit, rather than with the network, this machine, or another follower's turn.
-    fn is_about_commit(&self) -> bool {
+    /// Whether it is recorded with the commit. Faults of the network, and another follower's turn, are only logged.
+    fn is_about_commit(&self, step: Step) -> bool {
+        if step == Step::Repair {
+            // The commit has been deployed, so it is valid. Only a failed build is worth stopping for.
+            return matches!(self.error, Error::Builder(_)) && !self.may_pass;
+        }
         let is_refusal = |status: &Status| {
             use Code::{AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied};
             matches!(status.code(), AlreadyExists | FailedPrecondition | InvalidArgument | PermissionDenied)

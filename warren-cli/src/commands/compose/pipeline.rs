@@ -114,7 +114,8 @@ impl<'a> Pipeline<'a> {
         Ok(pipeline)
     }
 
-    async fn builder(&self) -> Result<ImageBuilder<'a>, Error> {
+    /// Finds a program that builds images.
+    pub(super) async fn builder(&self) -> Result<ImageBuilder<'a>, Error> {
         ImageBuilder::find(self.options.builder, push::architectures(&self.client).await?).await
     }
 

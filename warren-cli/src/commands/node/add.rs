@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     objects::node,
     output::{printable, say},
-    remote::{self, Machine, PackageArguments, checks::Expectations, readiness},
+    remote::{Machine, PackageArguments, checks::Expectations, readiness},
 };
 
 /// The first schema whose managers say which networks the cluster has, and which nodes a node reaches.
@@ -20,7 +20,7 @@ const SCHEMA: u32 = 20;
 /// The token is used at once.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(120);
 
-const JOIN: &str = r#"WARREN_JOIN_TOKEN=$token warren cluster join --wait --timeout "$timeout" -- "$address""#;
+const JOIN: &str = r#"WARREN_JOIN_TOKEN=$token warren cluster join -- "$address""#;
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -61,12 +61,22 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     machine.prepare(&arguments.package, &Expectations { is_manager, cluster: Some((&info, &nodes)) }).await?;
 
     // A certificate alone is not enough: its member may have been removed, which `cluster join` then explains.
-    let [manager_id, node_id] =
-        [&machine.survey.manager, &machine.survey.agent].map(|it| it.identity.as_ref().map(|it| &it.id));
-    let has_manager = info.managers.iter().any(|manager| Some(&manager.id.to_string()) == manager_id);
+    let has_manager = {
+        let own_id = machine.survey.manager.identity.as_ref().map(|identity| &identity.id);
+        info.managers.iter().chain(&info.awaited).any(|manager| Some(&manager.id.to_string()) == own_id)
+    };
+    let node_id = machine.survey.agent.identity.as_ref().map(|identity| &identity.id);
     let has_node = nodes.iter().any(|node| Some(&node.id) == node_id);
-    if !has_manager && (is_manager || !has_node) {
+    let has_role = match arguments.role {
+        MachineRole::Manager => has_manager,
+        // The agent beside a manager joins by itself.
+        MachineRole::Worker => has_node || has_manager,
+    };
+    if !has_role {
         join(&machine, client, &arguments).await?;
+    }
+    if is_manager || has_manager {
+        readiness::wait_for_manager(&machine, arguments.timeout).await?;
     }
 
     let node = readiness::wait(&machine, client, arguments.timeout).await?;
@@ -93,14 +103,5 @@ async fn join(machine: &Machine, client: &ClientArguments, arguments: &Arguments
     // The checks have found one.
     let address = machine.survey.reached_managers.first().map_or("", String::as_str);
     machine.report(&format!("joining the cluster at {address}"));
-    let timeout = remote::seconds(arguments.timeout);
-    let joined = machine.run(JOIN, &[("token", &token), ("address", address), ("timeout", &timeout)]).await;
-    match joined {
-        Err(Error::Machine { why, .. }) if role == v1::Role::Manager && why.contains("not ready after") => {
-            let port = machine.survey.api_port();
-            Err(machine
-                .error(format!("{why}; the other managers must reach its port {port}/tcp; then repeat this command")))
-        }
-        joined => joined.map(drop),
-    }
+    machine.run(JOIN, &[("token", &token), ("address", address)]).await.map(drop)
 }

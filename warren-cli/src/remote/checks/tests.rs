@@ -55,6 +55,13 @@ fn the_settings_on_the_machine_count() {
 }
 
 #[test]
+fn a_cluster_in_another_data_directory_is_left_alone() {
+    for sign in ["warren:agent-settings data_dir = '/srv/warren'", "warren:has cluster"] {
+        assert_eq!(faults(sign, &FIRST), ["Warren has a data directory of its own there: set the machine up by hand"]);
+    }
+}
+
+#[test]
 fn a_new_node_must_fit_the_others() {
     let info = from_value(json!({"managers": [{"address": "192.0.2.1:7443"}], "networks": ["10.0.0.0/8"]}));
     let nodes =

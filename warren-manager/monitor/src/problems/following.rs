@@ -1,7 +1,7 @@
 //! Problems of what is deployed with nobody at a terminal: followed branches and tags (ADR 78).
 
 use warren_manager_state::{Service, State};
-use warren_proto::v1::{Problem, Severity};
+use warren_proto::v1::{Problem, Severity, StackSource};
 use warren_spec::Stack;
 
 use super::{kind::ProblemKind, problem::ProblemSubject};
@@ -12,8 +12,9 @@ pub(super) fn problems(
     scope: &dyn Scope,
     tag_obstacle: &dyn Fn(&Service) -> Option<String>,
 ) -> Vec<Problem> {
-    let stacks = state.stacks_at_their_source().filter(|stack| scope.includes(stack));
-    let mut problems = Vec::from_iter(stacks.filter_map(|stack| failed_commit(state, stack)));
+    // Whoever has applied other files since has dealt with the commit.
+    let sources = state.stack_sources().filter(|(stack, source)| scope.includes(stack) && !source.overridden);
+    let mut problems = Vec::from_iter(sources.filter_map(|(stack, source)| failed_commit(stack, source)));
 
     for service in state.services().filter(|it| it.spec.follow_image.is_some() && scope.includes(&it.stack)) {
         let Some(why) = tag_obstacle(service) else { continue };
@@ -24,10 +25,9 @@ pub(super) fn problems(
     problems
 }
 
-fn failed_commit(state: &State, stack: &Stack) -> Option<Problem> {
-    let source = state.stack_source(stack)?;
+fn failed_commit(stack: &Stack, source: &StackSource) -> Option<Problem> {
     let failure = source.failure()?;
-    let commit = source.commit?;
+    let commit = source.commit.as_ref()?;
     // Named after its commit, so that notifiers are also told if the next one fails.
     let subject = ProblemSubject::new("commit", stack, commit.short_id()).advise("push a fix, or revert the commit");
     Some(subject.has(ProblemKind::CommitFailed, Severity::Warning, format!("stack {stack}: {commit} {failure}")))

@@ -1,7 +1,7 @@
 use warren_manager_state::{
-    Change, Rollback, SCHEMA_20,
+    Change, ContainerState, Rollback, SCHEMA_20,
     clock::Timestamp,
-    fixtures::{apply, founded, put, service},
+    fixtures::{apply, container, founded, node, observe, put, service},
 };
 use warren_proto::v1;
 
@@ -84,6 +84,13 @@ fn a_rolled_back_digest_is_remembered_for_longer_than_its_revision() {
         web.generation += 1;
         apply(state, [put(web)]);
     };
+    let web = Arc::clone(state.services().next().expect("a service"));
+    let create = Change::CreateContainer(Box::new(container("c", &web, 1, 1)));
+    let assign = Change::Assign { id: "c".into(), node: "n".into(), at: Timestamp(1) };
+    apply(
+        &mut state,
+        [Change::PutNode(Box::new(node("n", 1, 1))), create, assign, observe("c", "n", ContainerState::Running, 2)],
+    );
     update(&mut state, &|container| container.image_digest = "bad".to_owned());
     assert_eq!(round(&mut watch, &state, 0, &found("next")).1, 0, "a deployment gets its verdict first");
     let rollback = Rollback { service: "s0".into(), generation: 2, to: 1, verdict: None, at: Timestamp(3) };

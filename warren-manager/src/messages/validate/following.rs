@@ -59,7 +59,7 @@ pub(crate) fn stack_source(change: &v1::SourceChange) -> Result<v1::StackSource,
             invalid("source", format!("must not be longer than {MAX_SOURCE} bytes"))
         }
         Some(source) if source.branch.is_some() && source.commit.is_some() => {
-            Ok(v1::StackSource { rollback: String::new(), ..source.clone() })
+            Ok(v1::StackSource { rollback: String::new(), overridden: false, ..source.clone() })
         }
         _ => invalid("source", "needs a branch and a commit"),
     }

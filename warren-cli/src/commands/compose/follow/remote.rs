@@ -10,7 +10,7 @@ use std::{
 use percent_encoding::percent_decode_str;
 use tokio::process::Command;
 
-use crate::{content::input, error::Error};
+use crate::{content::input, error::Error, output};
 
 /// The longest that one command may take. A server that has stopped answering must not stop the follower.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -21,8 +21,8 @@ const HELPER: &str = r#"!f() { printf 'username=%s\npassword=%s\n' "$WARREN_GIT_
 /// GitHub, GitLab and Gitea take a token with any user name.
 const DEFAULT_USER: &str = "warren";
 
-/// A shorter user name or password is no token, and hiding it would garble messages.
-const MIN_TOKEN: usize = 8;
+/// A user name of this length without a password is a token, as GitHub and Gitea take it. Those of GitLab have 26 characters.
+const MIN_TOKEN: usize = 20;
 
 /// A repository.
 pub(super) struct GitRemote {
@@ -43,12 +43,18 @@ impl GitRemote {
             let url = fs::canonicalize(url).map_or_else(|_| url.to_owned(), |path| path.display().to_string());
             return Ok(Self { url, user: None, password: None, token_file });
         };
-        // The last `@`, because people paste tokens without escaping them.
-        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (credentials, location) = split_credentials(rest);
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let decoded =
             |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).decode_utf8_lossy().into_owned());
-        Ok(Self { url: format!("{scheme}://{location}"), user: decoded(user), password: decoded(password), token_file })
+        let (user, password) = match (decoded(user), decoded(password)) {
+            (Some(token), None) if token.len() >= MIN_TOKEN && token_file.is_none() => (None, Some(token)),
+            both => both,
+        };
+        if scheme == "http" && (password.is_some() || token_file.is_some()) {
+            output::warn("over HTTP, the token is not encrypted: use HTTPS");
+        }
+        Ok(Self { url: format!("{scheme}://{location}"), user, password, token_file })
     }
 
     /// Runs Git in a directory, and returns its output.
@@ -73,8 +79,8 @@ impl GitRemote {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         let mut why = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-        // Some servers take the token as the user's name.
-        if let Some(token) = password.as_ref().or(self.user.as_ref()).filter(|token| token.len() >= MIN_TOKEN) {
+        // Git prints no password, but a server's answer may.
+        if let Some(token) = password.as_ref().filter(|token| token.len() >= MIN_TOKEN) {
             why = why.replace(token, "(hidden)");
         }
         Err(failed(why))
@@ -100,6 +106,18 @@ impl GitRemote {
     }
 }
 
+/// Splits what follows `https://` into credentials, which may be empty, and the rest.
+fn split_credentials(text: &str) -> (&str, &str) {
+    let authority = text.split('/').next().unwrap_or_default();
+    if let Some(at) = authority.rfind('@') {
+        return (&text[..at], &text[at + 1..]);
+    }
+    // People paste passwords without escaping their slashes. Then what seems to be the port is no number.
+    let has_bad_port =
+        !authority.ends_with(']') && authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err());
+    text.rsplit_once('@').filter(|_| has_bad_port).unwrap_or(("", text))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,7 +126,8 @@ mod tests {
     fn credentials_are_taken_out_of_a_url() {
         for (url, user, password) in [
             ("https://git.example.com/a/shop.git", None, None),
-            ("https://token@git.example.com/a/shop.git", Some("token"), None),
+            ("https://ada@git.example.com/a/shop.git", Some("ada"), None),
+            ("https://a-token-of-some-length@git.example.com/a/shop.git", None, Some("a-token-of-some-length")),
             ("https://ci:a%40b@git.example.com/a/shop.git", Some("ci"), Some("a@b")),
             ("https://ci:a/b@c:d@git.example.com/a/shop.git", Some("ci"), Some("a/b@c:d")),
         ] {
@@ -116,5 +135,7 @@ mod tests {
             assert_eq!(remote.url, "https://git.example.com/a/shop.git");
             assert_eq!((remote.user.as_deref(), remote.password.as_deref()), (user, password));
         }
+        let url = "https://git.example.com:8443/a/shop@v2.git";
+        assert_eq!(GitRemote::new(url, None).expect("valid").url, url);
     }
 }

@@ -5,7 +5,7 @@ use warren_proto::v1::StackSource;
 /// What a follower does in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The commit is new to the stack: build it and apply it.
+    /// The stack does not have the commit: build it and apply it.
     Deploy,
     /// This follower has deployed the commit: apply it again if the stack differs from it.
     Repair,
@@ -25,9 +25,11 @@ impl Step {
             None => Self::Deploy,
             Some(known) if known.branch != head.branch => Self::Refuse,
             Some(known) if id(known) != id(head) => Self::Deploy,
-            Some(known) if known.retried && known.rollback.is_empty() => Self::Deploy,
+            Some(known) if known.will_retry => Self::Deploy,
             Some(known) if known.failure().is_some() => Self::Hold,
             Some(known) if known.follower != head.follower => Self::StandBy,
+            // The images of its builds may have been replaced.
+            Some(known) if known.overridden => Self::Deploy,
             Some(_) => Self::Repair,
         }
     }
@@ -54,8 +56,9 @@ mod tests {
             (json!({"commit": {"id": "a"}, "follower": "there", "rollback": "it failed"}), Step::Deploy),
             (json!({"error": "bad key"}), Step::Hold),
             (json!({"rollback": "it failed"}), Step::Hold),
-            (json!({"error": "no image", "retried": true}), Step::Deploy),
-            (json!({"error": "no image", "retried": true, "rollback": "by hand"}), Step::Hold),
+            (json!({"error": "no image", "willRetry": true}), Step::Deploy),
+            (json!({"overridden": true}), Step::Deploy),
+            (json!({"overridden": true, "rollback": "by hand"}), Step::Hold),
             (json!({"branch": {"name": "next"}, "commit": {"id": "a"}}), Step::Refuse),
         ] {
             assert_eq!(Step::toward(&head, Some(&source(known.clone()))), step, "{known}");
