@@ -292,16 +292,9 @@ async fn apply(
         proto.resolve_images.retain(|name| step == Step::Deploy && !is_followed(name));
         Ok::<_, Error>(request.explain(pipeline.apply(request, proto).await?))
     };
-    let translate = |pipeline: &mut Pipeline<'_>| {
-        let translation = pipeline.translate();
-        if step == Step::Deploy {
-            pipeline.warn(&translation);
-        }
-        ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, SCOPE)
-    };
 
     // What can be refused is refused before anything is built.
-    let request = translate(pipeline)?;
+    let request = ProjectRequest::new(pipeline.translate(), &pipeline.project, &pipeline.deployed, SCOPE)?;
     let expected = send(pipeline, &request, true).await?;
     let stack = pipeline.client.stack();
     match step {
@@ -312,7 +305,10 @@ async fn apply(
     pipeline.project.warnings.iter().for_each(|warning| output::warn(&warning.to_string()));
 
     pipeline.build().await?;
-    let request = translate(pipeline)?;
+    let translation = pipeline.translate();
+    // Only now: a commit that waits for an image would otherwise warn in each round.
+    pipeline.warn(&translation);
+    let request = ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, SCOPE)?;
     pipeline.push_files(&request).await?;
     let applied = send(pipeline, &request, false).await?;
     for object in applied.objects.iter().filter(|object| is_change(object)) {
