@@ -60,6 +60,13 @@ impl Redact for Vec<String> {
 }
 
 /// A difference is as sensitive as the field that its path leads to.
+impl v1::FieldChange {
+    /// Removes the values, if a viewer would not get them.
+    pub fn hide_sensitive_values(&mut self) {
+        self.redact();
+    }
+}
+
 impl Redact for v1::FieldChange {
     fn redact(&mut self) {
         let names: Vec<_> = self.field.split(['.', '[']).filter(|part| !part.ends_with(']')).collect();

@@ -112,7 +112,7 @@ impl<'a> Review<'a> {
             Change::Stack(stack, StackChange::RestoreValue { kind, name, .. }) => self.value(stack, *kind, name),
             Change::Stack(
                 stack,
-                StackChange::Record(_) | StackChange::Forget | StackChange::SetOrigin(_) | StackChange::SetSource(_),
+                StackChange::Record(_) | StackChange::Forget | StackChange::SetOrigin(_) | StackChange::SetSource(_) | StackChange::SetFetchError(_),
             ) => check_stack(self.grant, stack),
             Change::MarkApplied(ids) => ids.iter().try_for_each(|id| self.owns_object(id)),
 

@@ -74,7 +74,7 @@ impl Team {
 
     fn problems(&self) -> String {
         let problems: Vec<Value> = serde_json::from_str(&self.shown("problems --format json")).expect("JSON");
-        let of_commits = problems.iter().filter(|problem| problem["kind"] == "commit_failed");
+        let of_commits = problems.iter().filter(|it| it["kind"] == "commit_failed" || it["kind"] == "branch_not_followed");
         of_commits.filter_map(|problem| problem["message"].as_str()).collect()
     }
 
@@ -133,6 +133,8 @@ fn each_commit_is_tried_once_and_the_token_is_never_shown() {
 
     team.git.stop();
     wait_for_line(&follower, "git fetch failed");
+    team.wait_for_problem("stack shop does not follow its branch: git fetch failed");
+    assert!(team.problems().contains(&format!("{broken} was undone")));
     team.git.resume();
     team.git.git("git reset --quiet --hard HEAD~2");
     team.git.push("Replace the history", &[("www/index.html", "3")]);
@@ -228,4 +230,44 @@ fn an_invalid_commit_does_not_take_over_another_project() {
     team.git.push("Open the shop", &[("compose.yaml", "services: {web: {image: $IMAGE}}")]);
     assert!(team.once("-p shop").failed(1).contains("project shop was deployed from"));
     assert!(team.once("-p shop --force").succeeded().contains("service blog removed"));
+}
+
+#[test]
+fn a_repeated_wait_fails_again_and_variables_stay_out_of_logs_and_problems() {
+    let team = Team::new(World::with_warren("follow-variables"));
+    let follow = |options: &str, variables: &[(&str, &str)]| {
+        let mut warren = team.deployer("first");
+        warren.args(["compose", "follow", &team.git.ssh_url]).args(options.split_whitespace());
+        warren.env("DB_PASSWORD", "correct-horse").envs(variables.iter().copied());
+        warren
+    };
+    let web = |more: &str| format!("services:\n  web: {{image: $IMAGE, command: sleep 1000, init: true, {more}}}\n");
+    team.git.push("Open the shop", &[("compose.yaml", &web(""))]);
+    let _ = team.once("--wait").succeeded();
+
+    team.git.push("Connect", &[("compose.yaml", &web("environment: [DB_PASSWORD]"))]);
+    let said = World::run(&mut follow("--once --wait", &[])).succeeded();
+    assert!(said.contains("DB_PASSWORD") && !said.contains("correct-horse"), "{said}");
+    team.git.push("Mistype", &[("compose.yaml", &web("ports: ['$DB_PASSWORD:80']"))]);
+    let _ = World::run(&mut follow("--once", &[])).failed(1);
+    team.wait_for_problem("invalid port");
+    assert!(!team.problems().contains("correct-horse"), "{}", team.problems());
+
+    team.git.push("Rename", &[("compose.yaml", &format!("name: webshop\n{}", web("")))]);
+    let _ = team.once("").failed(1);
+    team.wait_for_problem("it renames project shop to webshop");
+
+    team.git.push("Greet", &[("compose.yaml", &web("hostname: '${GREETING:?}'"))]);
+    let _ = team.once("").failed(1);
+    let restarted = Process::start("restarted", &mut follow("", &[("GREETING", "hi")]), team.world.directory.path());
+    wait_for_line(&restarted, "service web updated");
+    drop(restarted);
+
+    let migration = "  migrate: {image: $IMAGE, command: 'false'}\n";
+    let compose = web("depends_on: {migrate: {condition: service_completed_successfully}}, hostname: new") + migration;
+    team.git.push("Migrate", &[("compose.yaml", &compose)]);
+    for _ in 0..2 {
+        let outcome = team.once("--wait --timeout 20s");
+        assert!(outcome.code == 1 && outcome.stderr.contains("migrate"), "{outcome:?}");
+    }
 }

@@ -42,6 +42,7 @@ pub(super) fn check(machine: &Survey, expected: &Expectations<'_>) -> Findings {
     findings.check_networks(machine, expected.cluster.map(|(info, _)| info));
     if let Some((info, nodes)) = expected.cluster {
         findings.check_peers(machine, info, nodes);
+        findings.check_former_manager(machine, info);
     }
     findings
 }
@@ -135,6 +136,16 @@ impl Findings {
             if let Some((own, link)) = machine.routes.iter().find(|(own, _)| network.contains(own)) {
                 self.faults.push(format!("its network {own} on {link} lies in the cluster's {network}: {advice}"));
             }
+        }
+    }
+
+    /// Its agent, and all commands on its machine, would go on asking a manager that the others refuse.
+    fn check_former_manager(&mut self, machine: &Survey, info: &v1::GetClusterInfoResponse) {
+        let is_member = |id: &str| info.managers.iter().chain(&info.awaited).any(|manager| manager.id.to_string() == id);
+        if machine.manager.identity.as_ref().is_some_and(|own| !is_member(&own.id)) {
+            let steps = "`systemctl disable --now warren-manager warren-agent`, move /var/lib/warren/manager away, and run \
+                         `warren-agent reset`";
+            self.faults.push(format!("its manager was removed from the cluster: run {steps}"));
         }
     }
 

@@ -29,8 +29,11 @@ show route </proc/net/route
 for daemon in manager agent; do
     systemctl is-active --quiet "warren-$daemon" && echo "$daemon" | show running
     show "$daemon-settings" <"/etc/warren/$daemon.toml"
+    # An agent beside a manager has enrolled there, and not joined.
+    identity=/var/lib/warren/$daemon/identity/identity.pem
+    [ -e "$identity" ] || identity=/var/lib/warren/$daemon/enrolled/identity.pem
     # Only the certificate: the file also has its key.
-    sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "/var/lib/warren/$daemon/identity/identity.pem" | show "$daemon-certificate"
+    sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$identity" | show "$daemon-certificate"
 done
 
 echo "${managers:-}" | while read -r host port address; do

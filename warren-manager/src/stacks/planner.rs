@@ -167,7 +167,9 @@ impl<'a> Planner<'a> {
         if current != change.expected.as_ref() {
             return Err(Rejection::Conflict(format!("the source of stack {}", self.stack)).into());
         }
-        if !self.changes.is_empty() || current != Some(&source) {
+        if self.changes.is_empty() && current.is_some_and(|current| current.fetch_error != source.fetch_error) {
+            self.changes.push(self.of_stack(StackChange::SetFetchError(source.fetch_error)));
+        } else if !self.changes.is_empty() || current != Some(&source) {
             self.changes.push(self.of_stack(StackChange::SetSource(Box::new(source))));
         }
         Ok(())

@@ -400,7 +400,7 @@ impl Change {
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
             Self::Notifier(NotifierChange::Create(new)) if new.selection.omits_log_lines => SCHEMA_20,
-            Self::Stack(_, StackChange::SetSource(_) | StackChange::Record(super::RevisionSource::Commit(..))) => {
+            Self::Stack(_, StackChange::SetSource(_) | StackChange::SetFetchError(_) | StackChange::Record(super::RevisionSource::Commit(..))) => {
                 SCHEMA_20
             }
             Self::Scale(step) if step.refusal.is_some() => SCHEMA_20,

@@ -63,6 +63,12 @@ impl State {
         self.prune_following();
     }
 
+    pub(super) fn set_fetch_error(&mut self, stack: &Stack, error: &str) {
+        if let Some(followed) = self.followed_commits.get_mut(stack) {
+            error.clone_into(&mut followed.source.fetch_error);
+        }
+    }
+
     /// Notes what a new revision of a stack means for its commit.
     pub(super) fn note_stack_revision(&mut self, stack: &Stack, made_by: &RevisionSource) {
         let Some(FollowedCommit { source, .. }) = self.followed_commits.get_mut(stack) else { return };

@@ -38,6 +38,8 @@ pub enum StackChange {
     SetOrigin(StackOrigin),
     /// Records the commit that it is at now, or that could not be deployed.
     SetSource(Box<StackSource>),
+    /// Records why its branch cannot be fetched; empty if it can again.
+    SetFetchError(String),
 }
 
 /// What has made a revision of a stack.
@@ -204,6 +206,7 @@ impl State {
             StackChange::Forget => drop(self.stack_histories.remove(stack)),
             StackChange::SetOrigin(origin) => drop(self.stack_origins.insert(stack.clone(), origin.clone())),
             StackChange::SetSource(source) => self.set_stack_source(stack, source),
+            StackChange::SetFetchError(error) => self.set_fetch_error(stack, error),
         }
         Ok(None)
     }

@@ -215,4 +215,7 @@ fn a_machine_is_checked_first_and_a_command_that_failed_can_be_repeated() {
     second.run("nft delete table inet closed");
     assert!(laptop.warren_line(&format!("{add} --role manager")).succeeded().starts_with("manager node-2 is ready"));
     assert_eq!(laptop.json("node ls").as_array().map(Vec::len), Some(2));
+
+    let _ = laptop.warren_line("cluster rm 2").succeeded();
+    assert!(error(laptop.warren_line(&format!("{add} --role manager")), 1).contains("its manager was removed"));
 }

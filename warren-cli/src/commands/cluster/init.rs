@@ -84,7 +84,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     {
         return Err(Error::Usage(format!(
             "this computer is logged in to cluster {cluster}: add the machine to that with `warren node add`, or keep \
-             the login of a second cluster in another directory, with --identity"
+             the login of a second cluster in another directory, with --identity; if it is gone, run `warren logout`"
         )));
     }
     machine.prepare(&arguments.package, &Expectations { is_manager: true, cluster: None }).await?;

@@ -8,12 +8,13 @@ mod checkout;
 mod remote;
 mod step;
 
-use std::{path::PathBuf, time::Duration};
+use std::{env, path::PathBuf, time::Duration};
 
 use clap::Args;
 use tonic::{Code, Status};
 use warren_compose_file::Project;
 use warren_manifest::parse;
+use warren_masking::{Mask, secrets_in_env};
 use warren_proto::v1::{self, PlanAction};
 use warren_spec::Stack;
 
@@ -28,7 +29,7 @@ use crate::{
     client::ClientArguments,
     content::build::BuildArguments,
     error::Error,
-    objects::{request_id, stack},
+    objects::{job, request_id, service, stack},
     output::{self, plan, printable, say},
     waiting::{self, WaitArguments},
 };
@@ -38,6 +39,9 @@ const SCHEMA: u32 = 20;
 
 /// The most bytes of an error that are stored with a commit.
 const MAX_ERROR: usize = 2000;
+
+/// The number of failed fetches in a row that are a problem of the stack.
+const FAILED_FETCHES: u32 = 3;
 
 /// A service that has left the branch is removed. Its volumes stay.
 const SCOPE: Scope<'_> = Scope { remove_orphans: true, only: &[], only_creates: false };
@@ -83,14 +87,17 @@ struct Follower<'a> {
     /// The last commit that has failed while its stack had no source. Until a follower has deployed to a stack, that may
     /// be another project's, or not exist.
     unrecorded: Option<v1::StackSource>,
+    failed_fetches: u32,
+    /// Set in the first round of a service. Whoever has restarted that may have changed its variables.
+    retries_invalid: bool,
 }
 
 /// How a round has ended.
 enum Outcome {
     /// With the client for its stack.
     Deployed(v1::Commit, ClientArguments, v1::Plan),
-    /// With the sentence that says so.
-    NothingToDo(String),
+    /// With the client for the stack, and the sentence that says so.
+    NothingToDo(ClientArguments, String),
 }
 
 /// Why a commit was not deployed.
@@ -108,13 +115,14 @@ pub(super) async fn run(
     let remote = GitRemote::new(&arguments.url, arguments.token_file.clone())?;
     let stack = named_stack(project, client).map(|stack| stack.to_string());
     let checkout = Checkout::new(remote, arguments.branch.clone(), project.relative_directory(), stack)?;
-    let mut follower = Follower { arguments, project, client: client.clone(), checkout, unrecorded: None };
+    let (client, retries_invalid) = (client.clone(), !arguments.once);
+    let mut follower = Follower { arguments, project, client, checkout, unrecorded: None, failed_fetches: 0, retries_invalid };
     if arguments.once {
         return match follower.round().await? {
             Outcome::Deployed(_, client, plan) => waiting::planned(&client, &plan, arguments.wait).await,
-            Outcome::NothingToDo(why) => {
+            Outcome::NothingToDo(client, why) => {
                 say!("{}", printable(&why));
-                Ok(())
+                wait_for_stack(&client, arguments.wait).await
             }
         };
     }
@@ -126,18 +134,30 @@ pub(super) async fn run(
         let outcome = follower.round().await;
         let line = match &outcome {
             Ok(Outcome::Deployed(commit, client, _)) => up_to_date(&client.stack(), commit),
-            Ok(Outcome::NothingToDo(why)) => why.clone(),
+            Ok(Outcome::NothingToDo(_, why)) => why.clone(),
             Err(error) => error.to_string(),
         };
         match outcome {
             _ if line == last_said => {}
             Ok(Outcome::Deployed(..)) => {}
-            Ok(Outcome::NothingToDo(_)) => say!("{}", printable(&line)),
+            Ok(Outcome::NothingToDo(..)) => say!("{}", printable(&line)),
             Err(_) => eprintln!("error: {}", output::printable_lines(&line)),
         }
         last_said = line;
         tokio::time::sleep(arguments.every).await;
     }
+}
+
+/// With `--wait`, waits for all services and jobs. That a stack has a commit does not mean that the commit works.
+async fn wait_for_stack(client: &ClientArguments, wait: WaitArguments) -> Result<(), Error> {
+    if !wait.wait {
+        return Ok(());
+    }
+    let mut services = service::list(client).await?;
+    for job in job::list(client).await? {
+        services.push(service::get(client, &job.id).await?);
+    }
+    waiting::ready(client, services, wait).await
 }
 
 /// Returns the stack, if the options name it.
@@ -161,29 +181,35 @@ impl Follower<'_> {
         let _turn = self.checkout.lock().await?;
         self.client.forget_schema();
         // The sources first: the commit that is fetched afterwards is at least as new.
-        let stacks = stack::list(&self.client).await?;
-        let head = self.checkout.update().await?;
+        let mut stacks = stack::list(&self.client).await?;
+        let head = self.fetch(&mut stacks).await?;
         let project = self.project.load_in(self.checkout.directory());
+        let project = project.and_then(|project| self.check_name(project, &head, &stacks));
 
         let stack = self.stack_of(project.as_ref().ok(), &head, &stacks);
         let existing = stacks.iter().find(|listed| stack.as_ref().is_some_and(|stack| listed.name == stack.as_str()));
         let expected = existing.and_then(|listed| listed.source.clone());
         let known = expected.as_ref().or(self.unrecorded.as_ref());
-        let step = if self.arguments.force { Step::Deploy } else { Step::toward(&head, known) };
+        let retries = std::mem::take(&mut self.retries_invalid) && known.is_some_and(|known| known.rollback.is_empty());
+        let step = match Step::toward(&head, known) {
+            Step::Hold if retries => Step::Deploy,
+            _ if self.arguments.force => Step::Deploy,
+            step => step,
+        };
+        let client = self.client.in_stack(stack.unwrap_or_default());
         match (step, known) {
             (Step::Hold, Some(known)) => return Err(failed(known)),
             (Step::StandBy, Some(known)) => {
-                let at = up_to_date(&stack.unwrap_or_default(), &head.commit.unwrap_or_default());
-                return Ok(Outcome::NothingToDo(format!("{at}, which {} has deployed", known.follower)));
+                let at = up_to_date(&client.stack(), &head.commit.unwrap_or_default());
+                return Ok(Outcome::NothingToDo(client, format!("{at}, which {} has deployed", known.follower)));
             }
             (Step::Refuse, Some(v1::StackSource { branch: Some(branch), .. })) => {
-                let why = format!("stack {} follows {branch}", stack.unwrap_or_default());
+                let why = format!("stack {} follows {branch}", client.stack());
                 return Err(Error::Follow(format!("{why}: use `-p NAME` for another stack, or --once --force")));
             }
             _ => {}
         }
 
-        let client = self.client.in_stack(stack.unwrap_or_default());
         let change = v1::SourceChange { expected, source: Some(head) };
         let attempt = match project {
             Ok(project) => self.deploy(project, &change, step).await,
@@ -199,6 +225,39 @@ impl Follower<'_> {
                 Err(failed(&source))
             }
             outcome => outcome.map_err(|setback| setback.error),
+        }
+    }
+
+    /// Fetches the branch. Whether that keeps failing is stored in the sources that this follower has set.
+    async fn fetch(&mut self, stacks: &mut [v1::Stack]) -> Result<v1::StackSource, Error> {
+        let fetched = self.checkout.update().await;
+        self.failed_fetches = if fetched.is_ok() { 0 } else { self.failed_fetches.saturating_add(1) };
+        let fetch_error = fetched.as_ref().err().map(|error| self.describe(error)).unwrap_or_default();
+        for v1::Stack { name, source, .. } in stacks {
+            let Some(known) = source.as_mut().filter(|known| known.fetch_error.is_empty() == fetched.is_err()) else { continue };
+            if known.follower == self.checkout.follower() && (fetched.is_ok() || self.failed_fetches >= FAILED_FETCHES) {
+                let next = v1::StackSource { fetch_error: fetch_error.clone(), ..known.clone() };
+                record(&self.client.in_stack(name.parse().unwrap_or_default()), known.clone(), &next).await?;
+                *known = next;
+            }
+        }
+        fetched
+    }
+
+    /// Refuses a project that a commit has renamed: it would become a second stack, with empty volumes.
+    fn check_name(&self, project: Project, head: &v1::StackSource, stacks: &[v1::Stack]) -> Result<Project, Error> {
+        let is_own = |stack: &&v1::Stack| stack.source.as_ref().is_some_and(|source| source.follower == head.follower);
+        let own = Vec::from_iter(stacks.iter().filter(is_own).map(|stack| stack.name.as_str()));
+        let is_chosen = self.arguments.force || named_stack(self.project, &self.client).is_some();
+        match own.first() {
+            Some(old) if !is_chosen && !own.contains(&warren_compose::stack_name(&project.name).as_str()) => {
+                Err(Error::Usage(format!(
+                    "it renames project {old} to {}, which would start with empty volumes: follow with `-p {old}` to keep the \
+                     stack, or use --once --force for a new one",
+                    project.name
+                )))
+            }
+            _ => Ok(project),
         }
     }
 
@@ -248,10 +307,14 @@ impl Follower<'_> {
 
         match apply(&mut pipeline, &commit, change, step).await {
             Ok(Some(plan)) => Ok(Outcome::Deployed(commit, pipeline.client, plan)),
-            Ok(None) => Ok(Outcome::NothingToDo(up_to_date(&stack, &commit))),
+            Ok(None) => Ok(Outcome::NothingToDo(pipeline.client, up_to_date(&stack, &commit))),
             // A build that has failed is never repeated.
             Err(error @ Error::Builder(_)) => Err(error.into()),
-            Err(error) => Err(Setback { error, may_pass: missing.is_some() }),
+            Err(error) => {
+                // An admin may grant what is missing.
+                let is_denied = matches!(&error, Error::Refused(status) if status.code() == Code::PermissionDenied);
+                Err(Setback { error, may_pass: is_denied || missing.is_some() })
+            }
         }
     }
 
@@ -270,9 +333,17 @@ impl Follower<'_> {
 
     /// Returns the source that records a setback.
     fn source_after(&self, setback: Setback, change: &v1::SourceChange) -> v1::StackSource {
-        let mut error = setback.error.to_string().replace(&format!("{}/", self.checkout.directory().display()), "");
-        error.truncate(error.floor_char_boundary(MAX_ERROR));
+        let error = self.describe(&setback.error);
         v1::StackSource { error, will_retry: setback.may_pass, ..change.source.clone().unwrap_or_default() }
+    }
+
+    /// Words an error for viewers and notifiers. It may quote a variable.
+    fn describe(&self, error: &Error) -> String {
+        let text = error.to_string().replace(&format!("{}/", self.checkout.directory().display()), "");
+        let variables = env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let mut text = Mask::new(secrets_in_env(variables)).apply_to_str(&text);
+        text.truncate(text.floor_char_boundary(MAX_ERROR));
+        text
     }
 }
 
@@ -310,7 +381,9 @@ async fn apply(
     pipeline.warn(&translation);
     let request = ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, SCOPE)?;
     pipeline.push_files(&request).await?;
-    let applied = send(pipeline, &request, false).await?;
+    let mut applied = send(pipeline, &request, false).await?;
+    // This output goes to a journal, or to the log of a pipeline.
+    applied.objects.iter_mut().flat_map(|object| &mut object.changes).for_each(v1::FieldChange::hide_sensitive_values);
     for object in applied.objects.iter().filter(|object| is_change(object)) {
         output::warn_all(&object.warnings);
         for line in plan::lines(object, false).into_iter().chain(plan::details(object)) {
@@ -327,7 +400,7 @@ fn is_change(object: &v1::PlannedObject) -> bool {
     matches!(object.action(), PlanAction::Create | PlanAction::Update | PlanAction::Delete)
 }
 
-/// Records a commit that cannot be deployed, which makes it a problem of its stack.
+/// Records what makes a problem of a stack: a commit that cannot be deployed, or a branch that cannot be fetched.
 async fn record(client: &ClientArguments, known: v1::StackSource, source: &v1::StackSource) -> Result<(), Error> {
     // Followers that retry one commit would otherwise take turns at writing their errors.
     if known.will_retry && source.will_retry && known.commit == source.commit && known.follower != source.follower {

@@ -36,6 +36,7 @@ kinds! {
     CrashLoop "crash_loop",
     JobFailed "job_failed",
     CommitFailed "commit_failed",
+    BranchNotFollowed "branch_not_followed",
     ImageNotFollowed "image_not_followed",
     IngressFaulty "ingress_faulty",
     CertificateFaulty "certificate_faulty",

@@ -353,6 +353,7 @@ fn follow_ups(state: &State) -> Vec<Change> {
             StackChange::Record(RevisionSource::Apply(None)),
             StackChange::Record(RevisionSource::Drift),
             StackChange::SetSource(Box::default()),
+            StackChange::SetFetchError("no route".to_owned()),
             StackChange::Forget,
         ];
         changes.push(Change::DiscardCopies(service.stack.clone(), vec!["copy".into()]));

@@ -48,6 +48,11 @@ impl Checkout {
         &self.directory
     }
 
+    /// Returns the name by which stacks know this follower.
+    pub(super) fn follower(&self) -> String {
+        format!("{}:{}", origin::machine(), self.home.display())
+    }
+
     /// Waits until no other process of this user follows the branch. None can until the file is closed.
     pub(super) async fn claim(&self) -> Result<File, Error> {
         self.lock_file("follower.lock", "another process of this user follows this branch; waiting until it ends").await
@@ -94,7 +99,7 @@ impl Checkout {
         Ok(v1::StackSource {
             branch: Some(self.branch.clone()),
             commit: Some(v1::Commit { id, subject, author }),
-            follower: format!("{}:{}", origin::machine(), self.home.display()),
+            follower: self.follower(),
             ..Default::default()
         })
     }

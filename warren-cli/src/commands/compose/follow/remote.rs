@@ -15,6 +15,9 @@ use crate::{content::input, error::Error, output};
 /// The longest that one command may take. A server that has stopped answering must not stop the follower.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The seconds for which an HTTP server may be silent.
+const MAX_SILENCE: &str = "30";
+
 /// Answers Git's request for credentials from the environment; see gitcredentials(7).
 const HELPER: &str = r#"!f() { printf 'username=%s\npassword=%s\n' "$WARREN_GIT_USER" "$WARREN_GIT_PASSWORD"; }; f"#;
 
@@ -39,11 +42,17 @@ impl GitRemote {
             if token_file.is_some() {
                 return Err(Error::Usage("--token-file needs a URL that begins with https://".to_owned()));
             }
+            if url.split_once("://").is_some_and(|(_, rest)| split_credentials(rest).0.contains(':')) {
+                return Err(Error::Usage("a URL with a password must begin with https://".to_owned()));
+            }
             // Git runs in the checkout, where a relative path would mean something else.
             let url = fs::canonicalize(url).map_or_else(|_| url.to_owned(), |path| path.display().to_string());
             return Ok(Self { url, user: None, password: None, token_file });
         };
         let (credentials, location) = split_credentials(rest);
+        if location.contains('?') {
+            return Err(Error::Usage("the URL cannot have a query: put a token in a file, for --token-file".to_owned()));
+        }
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let decoded =
             |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).decode_utf8_lossy().into_owned());
@@ -68,6 +77,7 @@ impl GitRemote {
         }
         git.env("WARREN_GIT_USER", self.user.as_deref().unwrap_or(DEFAULT_USER));
         git.env("WARREN_GIT_PASSWORD", password.as_deref().unwrap_or_default());
+        git.env("GIT_HTTP_LOW_SPEED_LIMIT", "1").env("GIT_HTTP_LOW_SPEED_TIME", MAX_SILENCE);
         git.env("GIT_TERMINAL_PROMPT", "0").stdin(Stdio::null()).kill_on_drop(true);
 
         let failed = |why: String| Error::Git(format!("git {} failed for {}: {why}", arguments[0], self.url));
@@ -137,5 +147,8 @@ mod tests {
         }
         let url = "https://git.example.com:8443/a/shop@v2.git";
         assert_eq!(GitRemote::new(url, None).expect("valid").url, url);
+        for url in ["htp://ada:secret@git.example.com/shop.git", "https://git.example.com/shop.git?token=secret"] {
+            assert!(GitRemote::new(url, None).is_err_and(|error| !error.to_string().contains("secret")), "{url}");
+        }
     }
 }
