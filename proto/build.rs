@@ -14,6 +14,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const DIRECTORY: &str = "warren/v1";
 /// Messages that implement `fields::Reflect`, as do all within them.
 const SPECS: [&str; 3] = ["ServiceSpec", "IngressSpec", "TLSCertificateSpec"];
+/// The gRPC services with the actions of pages, whose responses have specs.
+const ACTED_ON_BY_PAGES: [&str; 5] = ["Containers", "Deployments", "Jobs", "Nodes", "Stacks"];
 /// The message that has values of specs as text. Its implementation of `Redact` is not generated.
 const DIFFERENCE: &str = "FieldChange";
 
@@ -226,10 +228,11 @@ fn sensitive_paths(message: &MessageDescriptor) -> Vec<Vec<String>> {
     if message.name() == DIFFERENCE { vec![Vec::new()] } else { message.fields().flat_map(of_field).collect() }
 }
 
-/// Returns the type of a method's response, if viewers get it and it needs redaction.
+/// Returns the type of a method's response, if viewers or the pages of the shared web UI may get it, and it needs redaction.
 fn redacted_response(method: &MethodDescriptor) -> Option<MessageDescriptor> {
     let response = method.output();
-    (variant(method, "role")? == "Viewer" && !sensitive_paths(&response).is_empty()).then_some(response)
+    let is_shown = variant(method, "role")? == "Viewer" || ACTED_ON_BY_PAGES.contains(&method.parent_service().name());
+    (is_shown && !sensitive_paths(&response).is_empty()).then_some(response)
 }
 
 /// Returns the Rust code of the implementations of `Redact`, and of the paths of the sensitive fields of specs.

@@ -8,6 +8,7 @@ pub mod fields;
 mod following;
 pub mod legacy;
 mod objects;
+pub mod pages;
 pub mod redaction;
 
 /// Version 1 of the API.
@@ -119,6 +120,12 @@ impl v1::IngressSpec {
     /// Whether clients send passwords or tokens, which must not be sent in plain text while a certificate is missing.
     #[must_use]
     pub fn has_login(&self) -> bool {
-        !self.basic_auth_secret.is_empty() || self.forward_auth.is_some()
+        !self.basic_auth_secret.is_empty() || self.forward_auth.is_some() || self.ui_host().is_some()
+    }
+
+    /// Returns the host at which it serves the shared web UI, if it does.
+    #[must_use]
+    pub fn ui_host(&self) -> Option<&str> {
+        self.rules.iter().find(|rule| rule.paths.iter().any(|path| path.web_ui)).map(|rule| rule.host.as_str())
     }
 }

@@ -4,7 +4,7 @@ import type { VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 
 import { Frame, Logo } from "./frame";
-import { session } from "./session";
+import { beginSignIn, isShared, session } from "./session";
 import { useStore } from "./store";
 
 export function App(): VNode {
@@ -27,12 +27,29 @@ export function App(): VNode {
       </Frame>
     );
   }
+  if (isShared) return <SharedSignIn refusal={state.refusal} />;
   return (
     <main class="sign-in">
       <Logo />
-      <h1>{state === "refused" ? "This link was used already, or has expired" : "You are signed out"}</h1>
+      <h1>{state.refusal === undefined ? "You are signed out" : "This link was used already, or has expired"}</h1>
       <p>
         For a new link, press Enter where <code>warren ui</code> is running, or run it again.
+      </p>
+    </main>
+  );
+}
+
+function SharedSignIn({ refusal }: { refusal?: string }): VNode {
+  return (
+    <main class="sign-in">
+      <Logo />
+      <h1>Warren</h1>
+      {refusal !== undefined && <p role="alert">You are not signed in: {refusal}</p>}
+      <button class="primary" onClick={() => void beginSignIn()}>
+        Sign in
+      </button>
+      <p>
+        Or open a link from <code>warren ui link</code>.
       </p>
     </main>
   );

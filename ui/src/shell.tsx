@@ -2,6 +2,7 @@
 
 import "./charts/locale";
 
+import { Code } from "@connectrpc/connect";
 import type { VNode } from "preact";
 import { useEffect, useErrorBoundary, useMemo } from "preact/hooks";
 
@@ -15,13 +16,18 @@ import { isTransient, useQuery, useRevision } from "./live";
 import { ProblemsContext, useProblemsQuery } from "./problems";
 import { usePath } from "./router";
 import { route } from "./routes";
-import { signOut } from "./session";
+import { endSession, isShared, signOut } from "./session";
+
+const SILENT = isShared ? "the node does not answer" : "warren ui does not answer. Is it still running?";
 
 export function Shell(): VNode {
   const path = usePath();
   const { data: cluster, error } = useRevision();
   const { data: caller } = useQuery(api.operators.getCaller, {});
   const problems = useProblemsQuery();
+  // A manager has ended the session, which the gateway cannot know.
+  const hasEnded = error?.code === Code.Unauthenticated;
+  useEffect(() => (hasEnded ? endSession() : undefined), [hasEnded]);
   // The shell renders every second; the page need not.
   const content = useMemo(() => <Content path={path} />, [path]);
   const account = (
@@ -45,8 +51,7 @@ export function Shell(): VNode {
         <Frame account={account}>
           {error && isTransient(error) && (
             <Notice tone="warn">
-              This page may be out of date:{" "}
-              {error.cause instanceof TypeError ? "warren ui does not answer. Is it still running?" : error.rawMessage}
+              This page may be out of date: {error.cause instanceof TypeError ? SILENT : error.rawMessage}
             </Notice>
           )}
           {problems.error && !error && (

@@ -33,6 +33,7 @@ use self::standby::Standby;
 use crate::{
     directory::{Consumer, Directory, Tables},
     disk,
+    membership::Managers,
     secrets::Secrets,
 };
 
@@ -124,6 +125,7 @@ pub(crate) struct Ingress {
     node_id: String,
     directory: Directory,
     secrets: Secrets,
+    managers: Managers,
     /// Exports the spans of requests. `None` if traces are not exported.
     relay: Option<Arc<Relay>>,
     known: Arc<Mutex<LastReport>>,
@@ -166,11 +168,20 @@ impl Ingress {
         node_id: String,
         directory: Directory,
         secrets: Secrets,
+        managers: Managers,
         relay: Option<Relay>,
     ) -> Self {
         let relay = relay.map(Arc::new);
-        let ingress =
-            Self { options, node_id, directory, secrets, relay, known: Arc::default(), ended: Arc::default() };
+        let ingress = Self {
+            options,
+            node_id,
+            directory,
+            secrets,
+            managers,
+            relay,
+            known: Arc::default(),
+            ended: Arc::default(),
+        };
         ingress.set_listening(ingress.control().exists());
         ingress
     }
@@ -382,6 +393,10 @@ impl Ingress {
         let secrets =
             named.filter_map(|name| Some((name.clone(), self.secrets.value(SecretKind::Secret, name).ok()?))).collect();
         let trusted_proxies = self.options.trusted_proxies.iter().map(ToString::to_string).collect();
+        let managers = specs().any(|spec| spec.ui_host().is_some()).then(|| v1::ManagerAccess {
+            managers: tables.managers.iter().map(ToString::to_string).collect(),
+            authorities: self.managers.credentials().map(|own| own.authorities()).unwrap_or_default(),
+        });
         let Options { http, https, access_log, access_log_share, trace_share, .. } = self.options;
         v1::IngressConfig {
             ingresses,
@@ -394,6 +409,7 @@ impl Ingress {
             http_port: http.port().into(),
             https_port: https.port().into(),
             node_id: self.node_id.clone(),
+            managers,
         }
     }
 

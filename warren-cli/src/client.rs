@@ -16,8 +16,8 @@ use warren_proto::v1::{
     incidents_client::IncidentsClient, ingresses_client::IngressesClient, jobs_client::JobsClient,
     lock_client::LockClient, logs_client::LogsClient, nodes_client::NodesClient, notifiers_client::NotifiersClient,
     operators_client::OperatorsClient, problems_client::ProblemsClient, secrets_client::SecretsClient,
-    services_client::ServicesClient, stacks_client::StacksClient, stats_client::StatsClient,
-    volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
+    services_client::ServicesClient, sign_in_client::SignInClient, stacks_client::StacksClient,
+    stats_client::StatsClient, volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
 };
 use warren_spec::Stack;
 
@@ -293,6 +293,10 @@ impl ClientArguments {
 
     pub(crate) async fn backups(&self) -> Result<BackupsClient<Connection>, Error> {
         Ok(BackupsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    pub(crate) async fn sign_in(&self) -> Result<SignInClient<Connection>, Error> {
+        Ok(SignInClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn notifiers(&self) -> Result<NotifiersClient<Connection>, Error> {

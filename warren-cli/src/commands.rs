@@ -27,6 +27,8 @@ pub(crate) mod problems;
 pub(crate) mod schema;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod session;
+pub(crate) mod sso;
 pub(crate) mod stack;
 pub(crate) mod top;
 pub(crate) mod ui;

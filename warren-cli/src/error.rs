@@ -47,6 +47,8 @@ pub(crate) enum Error {
     NotLoggedIn,
     #[error("the certificate has expired: remove the operator, create it again, and log in with the new token")]
     LoginExpired,
+    #[error("the session has expired: run `warren login --sso`")]
+    SessionExpired,
     #[error("already logged in to cluster {cluster} (certificate in {}): use --replace to log in again", directory.display())]
     LoggedIn { cluster: String, directory: std::path::PathBuf },
     #[error("there is no home directory to store the login in: set --identity")]
@@ -199,9 +201,11 @@ impl Error {
             | Self::Unreachable { .. }
             | Self::NoSsh { .. }
             | Self::NoManagerKnown => 4,
-            Self::NotPermitted { .. } | Self::NotLoggedIn | Self::LoginExpired | Self::CertificateNotTrusted { .. } => {
-                6
-            }
+            Self::NotPermitted { .. }
+            | Self::NotLoggedIn
+            | Self::LoginExpired
+            | Self::SessionExpired
+            | Self::CertificateNotTrusted { .. } => 6,
             Self::LoggedIn { .. } | Self::OtherCluster { .. } => 5,
             Self::Listen { source, .. } => match source.kind() {
                 std::io::ErrorKind::AddrInUse => 7,

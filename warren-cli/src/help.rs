@@ -11,7 +11,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("Manage objects", &["container", "image", "secret", "config", "volume", "ingress", "certificate"]),
     ("Find out what is wrong", &["problems", "why", "incident", "top", "events", "ui"]),
     ("Manage the cluster", &["up", "cluster", "node", "backup", "notifier"]),
-    ("Manage access", &["login", "logout", "operator"]),
+    ("Manage access", &["login", "logout", "operator", "sso", "session"]),
     ("Other commands", &["schema", "completion", "version", "help"]),
 ];
 

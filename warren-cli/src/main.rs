@@ -16,11 +16,13 @@
 //! | [`options`] | options that several commands take, and their completion |
 //! | [`objects`] | fetches, follows and updates objects, one file per kind |
 //! | [`client`] | connections to managers, and the operator's login |
+//! | [`browser`] | opens links |
 //! | [`output`] | tables, JSON and YAML, plans, progress, the terminal |
 //! | [`help`] | the groups of commands in the help |
 //! | [`signals`] | Ctrl-C and SIGTERM |
 //! | [`error`] | errors, with their messages and exit codes |
 
+mod browser;
 mod client;
 mod commands;
 mod compat;
@@ -51,8 +53,8 @@ use crate::{
     client::ClientArguments,
     commands::{
         apply, backup, certificate, cluster, completion, compose, container, delete, events, export, image, incident,
-        ingress, job, login, logout, node, notifier, operator, problems, schema, secret, service, stack, top, ui,
-        version, volume, why,
+        ingress, job, login, logout, node, notifier, operator, problems, schema, secret, service, session, sso, stack,
+        top, ui, version, volume, why,
     },
     error::Error,
     options::complete,
@@ -144,9 +146,9 @@ enum Command {
     ///
     /// For container starts, container stops and DNS queries it shows the count, the median and the 99th percentile.
     Top(top::Arguments),
-    /// Open the web UI in a browser.
+    /// Open the web UI in a browser, or share it with a team.
     ///
-    /// Serves it on 127.0.0.1 with your role until Ctrl-C, and prints a link that works once. Press Enter for another link.
+    /// Without a subcommand, it serves the UI on 127.0.0.1 with your role until Ctrl-C, and prints a link that works once. Press Enter for another link.
     Ui(ui::Arguments),
     /// Manage the cluster: initialize, join, health, backup, managers.
     #[command(subcommand)]
@@ -160,12 +162,18 @@ enum Command {
     /// Manage operators: people and programs with remote access to the cluster.
     #[command(subcommand)]
     Operator(operator::Command),
-    /// Log in to a cluster with an operator's token.
+    /// Manage single sign-on with OpenID Connect, for people and CI systems.
+    #[command(subcommand)]
+    Sso(sso::Command),
+    /// Manage the sessions of single sign-on and of the shared web UI.
+    #[command(subcommand)]
+    Session(session::Command),
+    /// Log in to a cluster with an operator's token, or with single sign-on.
     ///
-    /// Stores a certificate in the --identity directory. It is valid for 90 days and is renewed automatically while in
-    /// use.
+    /// Stores a certificate in the --identity directory. An operator's is valid for 90 days and is renewed automatically
+    /// while in use. That of single sign-on ends with its session.
     Login(login::Arguments),
-    /// Log out: delete this machine's operator certificate. To revoke it, use `warren operator rm`.
+    /// Log out: delete this machine's certificate, and end its session. To revoke an operator's, use `warren operator rm`.
     Logout,
     /// List events: changes to the cluster and who made them, and state changes of containers and nodes.
     ///
@@ -342,8 +350,10 @@ async fn dispatch(command: Command, client: ClientArguments) -> Result<(), Error
         Command::Incident(command) => incident::run(command, &client).await,
         Command::Notifier(command) => notifier::run(command, &client).await,
         Command::Operator(command) => operator::run(command, &client).await,
+        Command::Sso(command) => sso::run(command, &client).await,
+        Command::Session(command) => session::run(command, &client).await,
         Command::Login(arguments) => login::login(&arguments, &client.identity()?).await,
-        Command::Logout => logout::logout(&client.identity()?),
+        Command::Logout => logout::logout(&client.identity()?).await,
         Command::Events(arguments) => events::run(arguments, &client).await,
         Command::Image(command) => image::run(command, &client).await,
         Command::Version { format } => version::run(&client, format.format).await,

@@ -12,6 +12,7 @@ pub(crate) mod node;
 pub(crate) mod scaling;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod session;
 pub(crate) mod stack;
 pub(crate) mod volume;
 

@@ -27,6 +27,7 @@ mod rebalance;
 mod reflection;
 mod secrets;
 mod services;
+mod sign_in;
 mod stacks;
 mod stats;
 mod transfers;
@@ -43,8 +44,9 @@ use warren_proto::v1::{
     incidents_server::IncidentsServer, ingresses_server::IngressesServer, jobs_server::JobsServer,
     lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer, notifiers_server::NotifiersServer,
     operators_server::OperatorsServer, problems_server::ProblemsServer, raft_server::RaftServer,
-    secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
-    stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
+    secrets_server::SecretsServer, services_server::ServicesServer, sign_in_server::SignInServer,
+    stacks_server::StacksServer, stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer,
+    volumes_server::VolumesServer,
 };
 
 pub use layer::MetricsLayer;
@@ -208,6 +210,9 @@ pub(crate) fn router(
         )
         .add_service(ClusterServer::new(cluster::ClusterApi(context.clone())).max_decoding_message_size(MAX_NEWCOMER))
         .add_service(OperatorsServer::new(operators::Operators(context.clone())))
+        .add_service(
+            SignInServer::new(sign_in::SignInApi::new(context.clone())).max_decoding_message_size(MAX_NEWCOMER),
+        )
         .add_service(ProblemsServer::new(problems::ProblemsApi(context.clone())))
         .add_service(IncidentsServer::new(incidents::IncidentsApi(context.clone())))
         .add_service(NotifiersServer::new(notifiers::NotifiersApi(context.clone())))

@@ -10,7 +10,7 @@ use warren_pki::Role;
 use crate::{
     clock::Timestamp,
     ids::{NodeId, OperatorId},
-    state::{Actor, Grant, Operator, State},
+    state::{Actor, Grant, Operator, SESSION_PREFIX, State},
 };
 
 /// Id of callers at a manager's Unix socket. No operator has this id.
@@ -18,6 +18,11 @@ pub(crate) const ROOT: &str = "root";
 
 /// Why a call of a former member is ended.
 pub(crate) const REMOVED: &str = "you were removed from this cluster";
+
+/// Refuses a session that has expired, or was ended.
+pub(crate) fn session_ended() -> Status {
+    Status::unauthenticated("the session has ended: sign in again")
+}
 
 /// Explains why the token and the certificates of an expired operator are refused.
 pub(crate) fn expired(Operator { name, .. }: &Operator) -> String {
@@ -37,6 +42,8 @@ pub(crate) struct Caller {
     pub address: String,
     /// The operator's permissions when the call began. It does not restrict other callers: their `role` does.
     pub grant: Grant,
+    /// Whether it is a session of the shared web UI, which may do only what a page may.
+    pub is_page: bool,
 }
 
 tokio::task_local! {
@@ -53,6 +60,7 @@ pub fn as_root<B>(mut request: Request<B>) -> Request<B> {
         name: root(),
         address: String::new(),
         grant: Grant::ADMIN,
+        is_page: false,
     });
     request
 }
@@ -87,7 +95,12 @@ impl Caller {
         let operator = (role == Some(Role::Admin)).then(|| state.operator(&OperatorId::from(id))).flatten();
         let name = operator.map_or(id, |operator| &operator.name).to_owned();
         let grant = operator.map_or(Grant::ADMIN, |operator| operator.grant.clone());
-        Self { role, id: id.to_owned(), name, address, grant }
+        Self { role, id: id.to_owned(), name, address, grant, is_page: operator.is_some_and(|it| it.is_page()) }
+    }
+
+    /// Whether the current task handles a request of a page's session.
+    pub(crate) fn is_current_a_page() -> bool {
+        CURRENT.try_with(|caller| caller.is_page).unwrap_or(false)
     }
 
     /// Whether this is an operator with a certificate.
@@ -104,7 +117,11 @@ impl Caller {
         if !self.is_operator() {
             return Ok(None);
         }
-        let why = match state.operator(&OperatorId::from(self.id.as_str())) {
+        let operator = state.operator(&OperatorId::from(self.id.as_str()));
+        if self.id.starts_with(SESSION_PREFIX) && operator.is_none_or(|session| session.has_expired(now)) {
+            return Err(session_ended());
+        }
+        let why = match operator {
             None => REMOVED.to_owned(),
             Some(operator) if operator.has_expired(now) => expired(operator),
             Some(operator) if operator.grant != self.grant => format!("your role was changed to {}", operator.grant),

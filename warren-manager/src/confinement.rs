@@ -24,7 +24,7 @@ use crate::{
     ids::{SecretId, ServiceId},
     state::{
         ACME_ACCOUNT, BackupChange, Change, Grant, Ingress, Mode, MountChange, OperatorRole, Record, Secret, Service,
-        ServiceSpec, StackChange, State, TlsCertificate, TransferStep, Volume, needed_secrets, stack_of,
+        ServiceSpec, SessionChange, StackChange, State, TlsCertificate, TransferStep, Volume, needed_secrets, stack_of,
     },
 };
 
@@ -35,8 +35,19 @@ pub(crate) fn current() -> Option<Grant> {
 
 /// Checks that the current task's caller may make these changes.
 pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
-    let Some(grant) = &current() else { return Ok(()) };
-    let mut review = Review { grant, state, protected: BTreeMap::new() };
+    let ui_stack = state.ui_ingress().map(|ingress| &ingress.stack);
+    let changes_ui = |change: &Change| match change {
+        Change::PutIngress { ingress, .. } => ingress.spec.ui_host().is_some(),
+        Change::Stack(stack, _) => Some(stack) == ui_stack,
+        _ => false,
+    };
+    if Caller::is_current_a_page() && changes.iter().any(changes_ui) {
+        return Err(Denial::new("the web UI cannot change its own stack: use the command line"));
+    }
+    let Some(mut grant) = current() else { return Ok(()) };
+    // Who could replace the UI's ingress, or mount its certificate, could take the sessions of admins.
+    grant.stacks.retain(|stack| Some(stack) != ui_stack);
+    let mut review = Review { grant: &grant, state, protected: BTreeMap::new() };
     changes.iter().try_for_each(|change| review.change(change))
 }
 
@@ -88,6 +99,8 @@ impl<'a> Review<'a> {
         match change {
             // The token in the request authorizes these, whichever certificate comes with it.
             Change::AdmitManager(_) | Change::AdmitNode { .. } | Change::AdmitOperator { .. } => Ok(()),
+            // A proof opens a session, a link has the grant of its owner, and the method decides whose session ends.
+            Change::Session(SessionChange::Open { .. } | SessionChange::End(_)) => Ok(()),
             // Every member confirms for itself.
             Change::ConfirmTrust { .. } => Ok(()),
             _ if self.grant.role < OperatorRole::Deployer => Err(Denial::new("a viewer may not make changes")),
@@ -112,7 +125,11 @@ impl<'a> Review<'a> {
             Change::Stack(stack, StackChange::RestoreValue { kind, name, .. }) => self.value(stack, *kind, name),
             Change::Stack(
                 stack,
-                StackChange::Record(_) | StackChange::Forget | StackChange::SetOrigin(_) | StackChange::SetSource(_) | StackChange::SetFetchError(_),
+                StackChange::Record(_)
+                | StackChange::Forget
+                | StackChange::SetOrigin(_)
+                | StackChange::SetSource(_)
+                | StackChange::SetFetchError(_),
             ) => check_stack(self.grant, stack),
             Change::MarkApplied(ids) => ids.iter().try_for_each(|id| self.owns_object(id)),
 
@@ -160,6 +177,7 @@ impl<'a> Review<'a> {
             | Change::Inventory(_)
             | Change::Backup(_)
             | Change::Notifier(_)
+            | Change::Session(_)
             | Change::Incident(_)
             | Change::CreateContainer(_)
             | Change::Create(_)

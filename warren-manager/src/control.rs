@@ -6,6 +6,7 @@
 //! | `draining` | the wait until a container has no more clients |
 //! | `scaling` | the autoscaler |
 //! | `tags` | the checks of followed tags |
+//! | `sessions` | the removal of expired sessions |
 //! | `samples` | the verdicts on deployments |
 //! | `monitor` | the list of problems, and the planner of incidents |
 //! | `notifications` | the planner of notifications, once for each notifier |
@@ -17,6 +18,7 @@ pub(crate) mod monitor;
 pub(crate) mod notifications;
 pub(crate) mod samples;
 pub(crate) mod scaling;
+pub(crate) mod sessions;
 pub(crate) mod tags;
 
 pub(crate) use warren_manager_planner::{autoscaler, dependencies, drain, jobs, schedule, verdict};

@@ -29,6 +29,7 @@ use crate::{
         samples::SampleCollector,
         scaling::ScalingLoop,
         scheduler::Explanations,
+        sessions,
         tags::TagLoop,
         verdict::Verdicts,
     },
@@ -287,6 +288,7 @@ impl Core {
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(draining)));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(scaling.run(leads.clone()))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(tags.run(leads.clone()))));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(sessions::expire(store.clone(), leads.clone()))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(collector.run(leads))));
         let controller = Controller::new(
             store.clone(),

@@ -22,6 +22,7 @@
 //! | `lookup` | finds objects in the caller's stacks |
 //! | `control::notifications` | sends problems and failures to notifiers |
 //! | `masking` | hides secrets in the log lines that earlier releases have stored |
+//! | `sso` | the client of OpenID Connect providers, and the rules for their claims |
 //! | `outbound` | HTTP requests to outside services |
 //! | `agents` | sessions of nodes' agents: assignments and reports |
 //! | `access` | authorization, forwarding to the leader, members' certificates |
@@ -66,6 +67,7 @@ mod outbound;
 mod peers;
 mod problems;
 pub mod process;
+mod sso;
 mod stacks;
 pub mod state;
 mod store;

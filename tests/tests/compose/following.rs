@@ -74,7 +74,8 @@ impl Team {
 
     fn problems(&self) -> String {
         let problems: Vec<Value> = serde_json::from_str(&self.shown("problems --format json")).expect("JSON");
-        let of_commits = problems.iter().filter(|it| it["kind"] == "commit_failed" || it["kind"] == "branch_not_followed");
+        let of_commits =
+            problems.iter().filter(|it| it["kind"] == "commit_failed" || it["kind"] == "branch_not_followed");
         of_commits.filter_map(|problem| problem["message"].as_str()).collect()
     }
 

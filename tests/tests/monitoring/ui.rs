@@ -1,6 +1,6 @@
 //! The web UI in Chromium. The checks are in ui/tests; `UI_ASSETS` names a directory to test instead of the embedded pages.
 
-use warren_tests::run_scenario;
+use warren_tests::{run_scenario, tool};
 
 fn check(nodes: usize, script: &str) {
     assert!(run_scenario(nodes, script, &[]).success(), "ui/tests/{script} failed");
@@ -34,6 +34,21 @@ fn a_sleeping_service_and_its_changes_are_shown() {
 #[test]
 fn each_screen_shows_an_outage_and_two_clicks_undo_it() {
     check(1, "outage.ts");
+}
+
+#[test]
+fn an_alarm_on_a_phone_leads_through_single_sign_on_to_the_undo() {
+    check(1, "sign-in.ts");
+}
+
+#[test]
+fn a_team_signs_in_with_gitea() {
+    assert!(run_scenario(1, "gitea.ts", &[tool("gitea-1.25.5/gitea").display().to_string()]).success());
+}
+
+#[test]
+fn a_shared_session_is_confined_and_outlives_the_leader() {
+    check(3, "shared.ts");
 }
 
 #[test]

@@ -6,7 +6,7 @@ import { delimiter, join } from "node:path";
 
 import { chromium, type BrowserContextOptions, type Locator, type Page } from "playwright-core";
 
-import { TIMEOUT, type Identity } from "./cluster";
+import { cluster, TIMEOUT, type Identity } from "./cluster";
 import { startGateway, stopGateways } from "./gateway";
 
 export const WIDE = { width: 1360, height: 860 };
@@ -21,6 +21,7 @@ assert(executablePath, `${PROGRAM} is missing: run "cargo xtask setup --tests", 
 const browser = await chromium.launch({
   executablePath,
   args: [
+    `--host-resolver-rules=MAP *.example.com ${cluster.machines[0].address}`,
     "--disable-gpu",
     "--disable-quic",
     "--disable-background-networking",

@@ -99,7 +99,14 @@ impl Components {
         let leases = Leases::open(renewals.into());
         let traced = Identity { service: "warren-ingress", ..identity };
         let relay = options.telemetry.traces.as_ref().map(|settings| Relay::new(&traced, settings)).transpose()?;
-        let ingress = Ingress::new(options.ingress.clone(), node_id.clone(), directory.clone(), secrets.clone(), relay);
+        let ingress = Ingress::new(
+            options.ingress.clone(),
+            node_id.clone(),
+            directory.clone(),
+            secrets.clone(),
+            managers.clone(),
+            relay,
+        );
         Ok(Self {
             board: Board::default(),
             containerd,

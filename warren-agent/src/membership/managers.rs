@@ -123,7 +123,7 @@ impl Managers {
         Ok(self.certificate.borrow().clone())
     }
 
-    fn credentials(&self) -> Option<Credentials> {
+    pub(crate) fn credentials(&self) -> Option<Credentials> {
         self.certificate.borrow().as_ref().map(|(_, credentials)| credentials.clone())
     }
 

@@ -9,7 +9,10 @@ use std::{
 use rand::seq::SliceRandom as _;
 use tonic::transport::Channel;
 use warren_pki::{Credentials, Dialer, Request, Token};
-use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_proto::{
+    pages::SESSION_PREFIX,
+    v1::{self, cluster_client::ClusterClient},
+};
 
 use crate::error::Error;
 
@@ -18,6 +21,9 @@ pub(crate) const MANAGERS: &str = "managers.json";
 /// Interval for refreshing the list of managers and checking for a CA rotation.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
+/// The port on 127.0.0.1 to which an identity provider sends a browser back.
+pub(crate) const CALLBACK_PORT: u16 = 7481;
+
 /// A failed renewal is only reported if the certificate expires within this time.
 const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 
@@ -25,7 +31,7 @@ const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 pub(crate) struct Login {
     directory: PathBuf,
     pub(crate) credentials: Credentials,
-    managers: Vec<String>,
+    pub(crate) managers: Vec<String>,
 }
 
 pub(crate) fn failed(path: &Path) -> impl Fn(io::Error) -> Error {
@@ -56,11 +62,24 @@ pub(crate) async fn log_in(manager: &str, token: &Token, directory: &Path) -> Re
         }
         joined => joined?.into_inner(),
     };
-    fs::create_dir_all(directory).map_err(failed(directory))?;
-    write_managers(directory, &addresses_to_save(joined.managers.into_iter(), manager))?;
-    // Written last: the login exists once the certificate does.
-    Credentials::create(directory, &request.key_pem(), &joined.certificate, &joined.authorities)?;
+    store(directory, &request, &joined.certificate, &joined.authorities, joined.managers, manager)?;
     Ok(joined.cluster_id)
+}
+
+/// Stores a login: the key of `request`, and what the manager at `address` has answered to it.
+pub(crate) fn store(
+    directory: &Path,
+    request: &Request,
+    certificate: &str,
+    authorities: &str,
+    managers: Vec<String>,
+    address: &str,
+) -> Result<(), Error> {
+    fs::create_dir_all(directory).map_err(failed(directory))?;
+    write_managers(directory, &addresses_to_save(managers.into_iter(), address))?;
+    // Written last: the login exists once the certificate does.
+    Credentials::create(directory, &request.key_pem(), certificate, authorities)?;
+    Ok(())
 }
 
 impl Login {
@@ -77,6 +96,11 @@ impl Login {
         Ok(Some(Self { directory: directory.to_owned(), credentials, managers }))
     }
 
+    /// Whether it is from `warren login --sso`.
+    pub(crate) fn is_session(&self) -> bool {
+        self.credentials.identity().id.starts_with(SESSION_PREFIX)
+    }
+
     pub(crate) fn is_expired(&self) -> bool {
         self.credentials.validity().1 < SystemTime::now()
     }
@@ -88,7 +112,7 @@ impl Login {
     /// When the certificate has expired, or no manager answers.
     pub(crate) async fn connect(&self, address: Option<&str>) -> Result<Channel, Error> {
         if self.is_expired() {
-            return Err(Error::LoginExpired);
+            return Err(if self.is_session() { Error::SessionExpired } else { Error::LoginExpired });
         }
         let mut addresses = match address {
             Some(address) => vec![address],
@@ -123,7 +147,7 @@ impl Login {
         }
         if let Err(error) = self.ask(address, ClusterClient::new(channel.clone())).await {
             let left = self.credentials.validity().1.duration_since(SystemTime::now()).unwrap_or_default();
-            if left < SOON {
+            if left < SOON && !self.is_session() {
                 eprintln!(
                     "warning: your certificate expires in {} and could not be renewed: {error}",
                     warren_spec::coarse(left)
@@ -151,7 +175,7 @@ impl Login {
             }
             return Ok(());
         }
-        if half < SystemTime::now() {
+        if half < SystemTime::now() && !self.is_session() {
             self.renew(&mut cluster).await?;
         }
         let managers = info.managers.into_iter().map(|manager| manager.address);

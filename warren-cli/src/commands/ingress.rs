@@ -175,6 +175,9 @@ fn rule_name(host: &str, path: &v1::IngressPath) -> String {
 
 /// Formats where the requests of a rule go: `api:8000`, `web:80 (weight 9) + web-next:80 (weight 1)`, or `status 410`.
 fn target(host: &str, path: &v1::IngressPath) -> String {
+    if path.web_ui {
+        return "web UI".to_owned();
+    }
     if let Some(response) = &path.respond {
         return format!("status {}", response.status);
     }

@@ -1,5 +1,7 @@
 //! `warren login`: access to a cluster from a machine that is not part of it.
 
+mod sso;
+
 use std::{io, path::Path};
 
 use clap::Args;
@@ -17,11 +19,14 @@ pub(crate) struct Arguments {
     /// WARREN_LOGIN_TOKEN or standard input instead [default: WARREN_JOIN_TOKEN, or read from standard input]
     #[arg(long, env = "WARREN_LOGIN_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// Address of any manager of the cluster, as HOST:PORT.
-    address: String,
+    /// Address of any manager of the cluster, as HOST:PORT [default with --sso: those of the last login]
+    #[arg(required_unless_present = "sso")]
+    address: Option<String>,
     /// Overwrite the certificate of an earlier login.
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    provider: sso::SsoArguments,
 }
 
 /// Reads a token from `WARREN_JOIN_TOKEN`, which scripts for the first release set, or else from standard input.
@@ -41,15 +46,19 @@ fn read_token() -> Result<String, Error> {
 }
 
 pub(crate) async fn login(arguments: &Arguments, directory: &Path) -> Result<(), Error> {
-    let manager = &arguments.address;
-    warren_pki::check_address(manager)?;
-    if !arguments.replace
-        && let Some(known) = Login::load(directory)?
-        && !known.is_expired()
+    let address = arguments.address.as_deref();
+    address.map(warren_pki::check_address).transpose()?;
+    let previous = if arguments.replace { Login::load(directory).unwrap_or_default() } else { Login::load(directory)? };
+    // An operator's login could not be had again.
+    if let Some(known) =
+        previous.as_ref().filter(|known| !(arguments.replace || known.is_expired() || known.is_session()))
     {
         let cluster = known.credentials.identity().cluster;
         return Err(Error::LoggedIn { cluster, directory: directory.to_owned() });
     }
+    let (false, Some(manager)) = (arguments.provider.sso, address) else {
+        return sso::login(&arguments.provider, address, previous, directory).await;
+    };
     let token: Token =
         arguments.token.clone().filter(|token| !token.is_empty()).map_or_else(read_token, Ok)?.parse()?;
     let cluster = log_in(manager, &token, directory).await?;

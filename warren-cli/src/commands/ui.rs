@@ -1,6 +1,6 @@
-//! `warren ui`: serves the web UI on this machine, with the caller's identity.
+//! `warren ui`: serves the web UI on this machine, with the caller's identity. Its subcommands share it with a team.
 
-mod browser;
+mod sharing;
 
 use std::{
     io::{self, BufRead as _},
@@ -16,15 +16,18 @@ use warren_manifest::parse;
 use warren_proto::v1;
 use warren_ui::{Assets, Gateway, Links, Options, Upstream};
 
-use self::browser::Desktop;
 use crate::{
+    browser::Desktop,
     client::ClientArguments,
     error::Error,
     output::{say, terminal},
 };
 
 #[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Option<sharing::Command>,
     /// Print the link without opening a browser.
     #[arg(long)]
     no_browser: bool,
@@ -52,6 +55,9 @@ fn session_ttl(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    if let Some(command) = arguments.command {
+        return sharing::run(command, client).await;
+    }
     if let Some(path) = arguments.assets.as_ref().filter(|path| !path.is_dir()) {
         return Err(Error::Usage(format!("--assets: {} is not a directory", path.display())));
     }
@@ -76,13 +82,28 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     say!("{}", links.issue());
     introduce(&caller);
     if !arguments.no_browser {
-        Desktop::current().open(&links, gateway.address().port());
+        open(&links, gateway.address().port());
     }
     // Not on the runtime, whose shutdown would wait for the read.
     thread::spawn(move || print_link_for_each_line(&links));
     tokio::select! {
         served = gateway.run() => Ok(served?),
         interrupted = tokio::signal::ctrl_c() => Ok(interrupted?),
+    }
+}
+
+/// Opens a link of its own, so that the printed one never is in the process list; or says how to open that.
+fn open(links: &Links, port: u16) {
+    let desktop = Desktop::current();
+    if desktop.open(&links.issue_for(process::geteuid().as_raw())) {
+        return;
+    }
+    if desktop.has_display {
+        eprintln!("Open the link yourself: a browser should not run as root.");
+    } else {
+        let system = rustix::system::uname();
+        let host = system.nodename().to_string_lossy();
+        eprintln!("To open it on another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} {host}");
     }
 }
 

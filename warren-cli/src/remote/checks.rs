@@ -141,7 +141,8 @@ impl Findings {
 
     /// Its agent, and all commands on its machine, would go on asking a manager that the others refuse.
     fn check_former_manager(&mut self, machine: &Survey, info: &v1::GetClusterInfoResponse) {
-        let is_member = |id: &str| info.managers.iter().chain(&info.awaited).any(|manager| manager.id.to_string() == id);
+        let is_member =
+            |id: &str| info.managers.iter().chain(&info.awaited).any(|manager| manager.id.to_string() == id);
         if machine.manager.identity.as_ref().is_some_and(|own| !is_member(&own.id)) {
             let steps = "`systemctl disable --now warren-manager warren-agent`, move /var/lib/warren/manager away, and run \
                          `warren-agent reset`";

@@ -36,11 +36,11 @@ use warren_proto::{
 use warren_raft::Node;
 
 use crate::{
-    caller::{Caller, REMOVED, ROOT},
+    caller::{Caller, REMOVED, ROOT, session_ended},
     clock::{Environment as _, System},
     ids::{NodeId, OperatorId},
     peers::Peers,
-    state::{OperatorRole, State},
+    state::{OperatorRole, SESSION_PREFIX, State},
     telemetry::leads,
 };
 use redaction::redacted;
@@ -68,7 +68,9 @@ const MEMBERS_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Methods with which a caller may remove itself. These calls end by themselves and are never cut off: their
 /// handlers check the caller again.
-const REMOVALS: [&str; 2] = ["/warren.v1.Cluster/RemoveManager", "/warren.v1.Operators/DeleteOperator"];
+const REMOVALS: [&str; 3] = ["/warren.v1.Cluster/RemoveManager", "/warren.v1.Operators/DeleteOperator", SIGN_OUT];
+
+const SIGN_OUT: &str = "/warren.v1.SignIn/SignOut";
 
 /// Checks that a caller may call a method.
 fn authorize(caller: &Caller, path: &str) -> Result<(), Status> {
@@ -77,6 +79,10 @@ fn authorize(caller: &Caller, path: &str) -> Result<(), Status> {
             None => Status::unauthenticated("this needs a client certificate of the cluster"),
             Some(_) => Status::permission_denied(format!("the role {} may not call this", caller.actor().role)),
         });
+    }
+    // Its certificate is in the hands of a node, and of a browser.
+    if caller.is_page && path != SIGN_OUT && !Method::of(path).is_some_and(Method::is_for_pages) {
+        return Err(Status::permission_denied(format!("the web UI cannot call {path}: use the command line")));
     }
     if caller.grant.is_admin() || path.starts_with("/grpc.") {
         return Ok(());
@@ -283,8 +289,10 @@ impl Front {
             loop {
                 members.mark_unchanged();
                 let is_in = |(role, id): &(Role, String)| is_member(&state.borrow(), *role, id);
-                if !callers.iter().all(is_in) {
-                    return Status::permission_denied(REMOVED);
+                match callers.iter().find(|caller| !is_in(caller)) {
+                    Some((_, id)) if id.starts_with(SESSION_PREFIX) => return session_ended(),
+                    Some(_) => return Status::permission_denied(REMOVED),
+                    None => {}
                 }
                 if members.changed().await.is_err() {
                     // The manager is shutting down, which ends all calls.
@@ -411,8 +419,8 @@ where
             if let Err(status) = granted.and_then(|_| authorize(&caller, path)) {
                 return Ok(status.into_http());
             }
-            let redact =
-                Method::of(path).filter(|_| caller.grant.role == OperatorRole::Viewer).and_then(|it| it.redact);
+            let sees_values = caller.grant.role > OperatorRole::Viewer && !caller.is_page;
+            let redact = Method::of(path).filter(|_| !sees_values).and_then(|it| it.redact);
             let (over, is_local) = (front.over(&caller, request.extensions(), path), is_local(path));
             let is_bulk = is_bulk(path);
             let answer = async {

@@ -49,7 +49,7 @@ pub(crate) fn authority(state: &State, vault: &Vault) -> Result<(Authority, Stri
     Ok((Authority::from_pem(&sealed.certificate, &key)?, cluster.id.clone()))
 }
 
-/// Signs a certificate request for a member of the cluster.
+/// Signs a certificate request for a member of the cluster. The certificate of a session ends with it.
 ///
 /// # Errors
 ///
@@ -64,7 +64,9 @@ pub(crate) fn sign(
 ) -> Result<Signed, Error> {
     let (authority, cluster) = authority(state, vault)?;
     let identity = Identity { cluster, role, id: id.to_owned() };
-    let certificate = authority.sign(request, &identity, system_time(now), CERTIFICATE_LIFETIME);
+    let session = state.operator(&id.into()).filter(|operator| role == Role::Admin && operator.session.is_some());
+    let lifetime = session.and_then(|session| session.expires_at).map_or(CERTIFICATE_LIFETIME, |end| end.since(now));
+    let certificate = authority.sign(request, &identity, system_time(now), lifetime);
     let certificate = certificate.map_err(|error| Invalid::new("certificate_request", error.to_string()))?;
     Ok(Signed { certificate, authorities: state.cluster().map(Cluster::authorities).unwrap_or_default() })
 }

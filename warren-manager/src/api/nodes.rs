@@ -299,6 +299,11 @@ impl nodes_server::Nodes for Nodes {
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> Result<Response<v1::UpdateNodeResponse>, Status> {
+        let v1::UpdateNodeRequest { set_labels, remove_labels, .. } = request.get_ref();
+        // With labels, it could choose which node gets a service's secrets.
+        if Caller::of(&request)?.is_page && !(set_labels.is_empty() && remove_labels.is_empty()) {
+            return Err(Status::permission_denied("the web UI cannot label nodes: use the command line"));
+        }
         let node = self.update(request.into_inner()).await?;
         Ok(Response::new(v1::UpdateNodeResponse { node: Some(node) }))
     }

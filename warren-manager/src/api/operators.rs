@@ -40,12 +40,12 @@ fn shown(operator: &Operator) -> v1::Operator {
 }
 
 /// Reads a request's role. One that only a later version knows must not fall back to the default, which is admin.
-fn role(number: i32) -> Result<Option<OperatorRole>, Invalid> {
+pub(super) fn role(number: i32) -> Result<Option<OperatorRole>, Invalid> {
     let known = v1::OperatorRole::try_from(number);
     known.map(OperatorRole::from_proto).map_err(|_| Invalid::new("role", "must be viewer, deployer or admin"))
 }
 
-fn grant(role: OperatorRole, names: &[String]) -> Result<Grant, Invalid> {
+pub(super) fn grant(role: OperatorRole, names: &[String]) -> Result<Grant, Invalid> {
     let parse = |name: &String| match name.as_str() {
         "" => Err(Invalid::new("stacks", "a name is empty: the default stack is called `default`")),
         name => name.parse::<Stack>().map_err(|invalid| Invalid::new("stacks", invalid.to_string())),
@@ -59,6 +59,12 @@ fn grant(role: OperatorRole, names: &[String]) -> Result<Grant, Invalid> {
         (_, ..=MAX_STACKS) => Ok(Grant { role, stacks }),
         _ => Err(Invalid::new("stacks", format!("must be at most {MAX_STACKS}"))),
     }
+}
+
+/// Finds an operator that is no session.
+fn find(state: &State, reference: &str) -> Result<Arc<Operator>, Error> {
+    let found = Some(lookup::find::<Operator>(state, reference)?).filter(|found| found.session.is_none());
+    found.ok_or_else(|| Error::NotFound { kind: "operator", name: reference.to_owned() })
 }
 
 fn expiry(now: Timestamp, expires_in: Option<pbjson_types::Duration>) -> Result<Option<Timestamp>, Invalid> {
@@ -111,6 +117,7 @@ impl Operators {
             invitation: Some(Invitation { hash, expires_at, is_reusable: request.reusable }),
             grant,
             expires_at: access_ends,
+            session: None,
         };
         if state.schema() < operator.since() {
             return Err(Invalid::unsupported(if operator.grant.is_admin() { "expires_in" } else { "role" }).into());
@@ -138,7 +145,7 @@ impl Operators {
         if request.all_stacks && !request.stacks.is_empty() {
             return Err(Invalid::new("all_stacks", "cannot be combined with stacks").into());
         }
-        let (known, now) = (lookup::find::<Operator>(state, &request.operator)?, self.0.environment.now());
+        let (known, now) = (find(state, &request.operator)?, self.0.environment.now());
         let role = role(request.role)?.unwrap_or(known.grant.role);
         let keeps_stacks = request.stacks.is_empty() && !request.all_stacks && role != OperatorRole::Admin;
         let stacks = if keeps_stacks { known.grant.stack_names() } else { request.stacks };
@@ -162,7 +169,7 @@ impl Operators {
         if state.is_applied(&request.request_id) {
             return Ok(v1::DeleteOperatorResponse::default());
         }
-        let id = lookup::find::<Operator>(state, &request.operator)?.id.clone();
+        let id = find(state, &request.operator)?.id.clone();
         let (revoked_join_tokens, invited) = issued_by(state, &id, self.0.environment.now());
         self.0.commit_once(request.request_id, vec![Change::DeleteOperator { id }]).await?;
         Ok(v1::DeleteOperatorResponse { revoked_join_tokens, invited })
@@ -192,7 +199,7 @@ impl operators_server::Operators for Operators {
     ) -> Result<Response<v1::ListOperatorsResponse>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let mut operators: Vec<_> = state.operators().map(Arc::clone).collect();
+        let mut operators: Vec<_> = state.operators().filter(|it| it.session.is_none()).cloned().collect();
         operators.sort_by(|a, b| a.name.cmp(&b.name));
         let key = |operator: &Arc<Operator>| operator.name.clone();
         let (operators, next_page_token) =

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     admission::{changes, checks, images, second_writers, spread},
+    caller::Caller,
     confinement,
     control::autoscaler::unreachable_target,
     lookup,
@@ -82,7 +83,9 @@ impl Services {
         let known = known?;
         checks::check(&self.0.admission, &state, &known.stack, &spec, Some(&known.spec))?;
         // A deployer may be able to move the tag in its registry.
-        let resolves = request.restart && !confinement::protected(&state, &known.stack).has_service(&known.id);
+        let is_protected = || confinement::protected(&state, &known.stack).has_service(&known.id);
+        // A page gives a service no spec that it has not had.
+        let resolves = request.restart && !is_protected() && !Caller::is_current_a_page();
         let spec = images::pinned(&self.0.admission, &known.stack, spec, Some(&known.spec), resolves).await?;
         let change = changes::update(&self.0.admission, &known, spec, request.version, request.restart);
         self.write(request.request_id, change, began).await?;

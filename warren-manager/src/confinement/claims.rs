@@ -92,6 +92,9 @@ pub(super) fn check_ingress(state: &State, ingress: &Ingress) -> Result<(), Deni
         uptime_checks: _,
         routes: _,
     } = &ingress.spec;
+    if ingress.spec.ui_host().is_some() {
+        return Err(Denial::needs_admin("serve the web UI".to_owned()));
+    }
     let stack = &ingress.stack;
     for (i, rule) in rules.iter().enumerate() {
         check_host(state, stack, &rule.host).map_err(|denial| denial.at(format!("spec.rules[{i}].host")))?;
@@ -139,6 +142,7 @@ pub(super) fn check_host(state: &State, stack: &Stack, host: &str) -> Result<(),
     let is_foreign = |host: &str| state.ingresses_with_host(host).any(|it| it.stack != *stack);
     let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
     let what = match wildcard.filter(|_| host.parse::<IpAddr>().is_err()) {
+        _ if state.ui_host() == Some(host) => format!("{host}, which is the host of the web UI"),
         _ if is_own(host) => return Ok(()),
         None if host.is_empty() => "rules without a host".to_owned(),
         // `localhost` is also the registry in the names of imported images.

@@ -215,6 +215,10 @@ fn notifier(id: &NotifierId) -> String {
     format!("warren notifier {id}")
 }
 
+fn identity_provider(name: &str) -> String {
+    format!("warren identity provider {name}")
+}
+
 fn authority(cluster: &str) -> String {
     format!("warren authority {cluster}")
 }
@@ -415,6 +419,17 @@ impl Vault {
     /// Decrypts the URL of a notifier.
     pub(crate) fn open_url(&self, id: &NotifierId, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, Error> {
         self.open_as(&notifier(id), sealed)
+    }
+
+    /// Encrypts the client secret of an identity provider.
+    pub(crate) fn seal_client_secret(&self, provider: &str, secret: &str) -> Result<Sealed, Error> {
+        self.seal_as(&identity_provider(provider), secret.as_bytes())
+    }
+
+    /// Decrypts the client secret of an identity provider.
+    pub(crate) fn open_client_secret(&self, provider: &str, sealed: &Sealed) -> Result<String, Error> {
+        let secret = self.open_as(&identity_provider(provider), sealed)?;
+        String::from_utf8(secret.to_vec()).map_err(|_| Error::Sealed)
     }
 
     pub(super) fn seal_as(&self, about: &str, value: &[u8]) -> Result<Sealed, Error> {

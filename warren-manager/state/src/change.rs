@@ -10,8 +10,8 @@ use super::{
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
     Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, ScalingStep, Sealed,
-    SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume,
-    schema_of,
+    SealedAuthority, Secret, Service, SessionChange, StackChange, Status, TRACES, TlsCertificate, TokenRole,
+    TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -226,6 +226,8 @@ pub enum Change {
     },
     /// Changes a notifier.
     Notifier(NotifierChange),
+    /// Changes the sessions, or the providers with which they are opened.
+    Session(SessionChange),
     /// Changes the incidents.
     Incident(IncidentChange),
     /// Changes the settings or the catalogue of backups.
@@ -400,9 +402,13 @@ impl Change {
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
             Self::Notifier(NotifierChange::Create(new)) if new.selection.omits_log_lines => SCHEMA_20,
-            Self::Stack(_, StackChange::SetSource(_) | StackChange::SetFetchError(_) | StackChange::Record(super::RevisionSource::Commit(..))) => {
-                SCHEMA_20
-            }
+            Self::Stack(
+                _,
+                StackChange::SetSource(_)
+                | StackChange::SetFetchError(_)
+                | StackChange::Record(super::RevisionSource::Commit(..)),
+            ) => SCHEMA_20,
+            Self::Session(_) => SCHEMA_20,
             Self::Scale(step) if step.refusal.is_some() => SCHEMA_20,
             Self::MoveDeployment { to, .. } if to.is_on_probation() => SCHEMA_20,
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }

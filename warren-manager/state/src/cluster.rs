@@ -100,7 +100,8 @@ impl State {
     pub fn unconfirmed_members<'a>(&'a self, digest: &'a str) -> impl Iterator<Item = String> + 'a {
         let managers = self.managers.values().map(|manager| format!("manager {}", manager.id));
         let nodes = self.admitted.iter().map(|id| format!("node {id}"));
-        let operators = self.operators.values().filter(|operator| operator.invitation.is_none());
+        // Whoever loses a session to a rotation signs in again.
+        let operators = self.operators.values().filter(|it| it.invitation.is_none() && it.session.is_none());
         let operators = operators.map(|operator| format!("operator {}", operator.id));
         managers
             .chain(nodes)

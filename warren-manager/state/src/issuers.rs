@@ -9,7 +9,7 @@ use std::{
 
 use warren_pki::Role;
 
-use super::{Event, JoinToken, Operator, Rejection, SCHEMA_17, State};
+use super::{Event, JoinToken, Operator, Rejection, SCHEMA_17, State, Voucher};
 use crate::ids::OperatorId;
 
 /// Returns the id of a join token in events and lists.
@@ -38,6 +38,11 @@ impl State {
     /// Records the issuer, if the event has one. Rejected if that operator was removed or demoted during the call.
     pub(super) fn record_issuer(&mut self, event: &Event) -> Result<(), Rejection> {
         let Some(name) = issuer_name(event).filter(|_| self.schema() >= SCHEMA_17) else { return Ok(()) };
+        // A session ends by itself, and what it has issued must outlast that.
+        let is_session = || self.sessions().any(|it| it.name == name && it.grant.is_admin() && !it.is_page());
+        if self.operator_named(name).is_none() && is_session() {
+            return Ok(());
+        }
         let issuer = self.operator_named(name).ok_or_else(|| Rejection::NotFound(format!("operator {name:?}")))?;
         if !issuer.grant.is_admin() {
             return Err(Rejection::Conflict(format!("operator {name:?}")));
@@ -85,7 +90,11 @@ impl State {
         self.tokens.retain(|token| !is_issued(token_id(token)));
         self.operators.retain(|operator| operator.invitation.is_none() || !is_issued(operator.id.as_str()));
         self.prune_issuers();
-        before - count(self)
+        let count = before - count(self);
+        for id in revoked.into_iter().filter(|id| id != issuer) {
+            self.end_sessions_of(&Voucher::Operator(id));
+        }
+        count
     }
 
     /// Forgets the issuers of tokens and operators that are gone.

@@ -45,6 +45,7 @@ mod rollback;
 mod scaling;
 mod secrets;
 mod services;
+mod sessions;
 mod shared_networks;
 mod snapshot;
 mod spec;
@@ -100,6 +101,7 @@ pub use rollback::Rollback;
 pub use scaling::{ClientRefusal, Scaling, ScalingStep};
 pub use secrets::{ACME_ACCOUNT, Secret, kind_name, needed_secrets, secret_mounts, secret_mounts_mut};
 pub use services::Service;
+pub use sessions::{IdentityProvider, Session, SessionChange, UsedToken, Voucher};
 use spec::node_ports;
 pub use spec::{Mode, ServiceSpec, duration, protocol_name, tcp_ports, with_defaults};
 pub use stack_history::{RecordedObject, RecordedObjects, RecordedValue, RevisionSource, StackChange, StackRevision};
@@ -109,6 +111,7 @@ pub use table::{Expected, Record, Table};
 pub use transaction::{Reply, Transaction};
 pub use update_policy::{Allowance, RollingBounds, UpdatePolicy};
 pub use volumes::{InventoryChange, StoredVolumes, TransferState, TransferStep, Unclaimed, Volume, needed_volumes};
+pub use warren_proto::pages::SESSION_PREFIX;
 
 use std::sync::Arc;
 
@@ -175,6 +178,8 @@ pub struct State {
     /// The operator who created each join token and each other operator, by the id that events use for it.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     issuers: OrdMap<String, OperatorId>,
+    #[serde(default, skip_serializing_if = "sessions::SignOn::is_empty")]
+    sign_on: sessions::SignOn,
     #[serde(default)]
     ingresses: Table<Ingress>,
     #[serde(default)]
@@ -280,8 +285,8 @@ impl Default for Schema {
 
 /// Newest schema of states and transactions.
 pub const SCHEMA: u32 = SCHEMA_20;
-/// Schema of the release 0.3.0: probation of deployments, uptime checks, notifiers without log lines, and followed
-/// branches and tags.
+/// Schema of the release 0.3.0: probation of deployments, uptime checks, notifiers without log lines, followed
+/// branches and tags, and sessions.
 pub const SCHEMA_20: u32 = 20;
 /// Schema of the release 0.2.0: autoscaling, incidents and backups of mounts.
 pub const SCHEMA_19: u32 = 19;
@@ -348,9 +353,10 @@ impl State {
             && self.operators.is_untouched(&other.operators)
     }
 
-    /// Removes all join tokens and operators.
+    /// Removes all join tokens, operators, sessions and identity providers.
     pub fn revoke_tokens_and_operators(&mut self) {
         self.tokens = Table::default();
         self.operators = Table::default();
+        self.sign_on = sessions::SignOn::default();
     }
 }

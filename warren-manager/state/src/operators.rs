@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Grant, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft};
+use super::{
+    Grant, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_20, Session, State, Table, Voucher,
+    events::EventDraft,
+};
 use crate::{clock::Timestamp, ids::OperatorId};
 
 /// A person or program that uses the cluster from another machine.
@@ -12,7 +15,7 @@ use crate::{clock::Timestamp, ids::OperatorId};
 pub struct Operator {
     /// Id in the operator's certificate. Never reused: an operator that is removed and created again gets a new one.
     pub id: OperatorId,
-    /// Unique name, which events contain.
+    /// The name in events. It is unique, except for sessions.
     pub name: String,
     /// When the operator was created.
     pub created_at: Timestamp,
@@ -24,6 +27,9 @@ pub struct Operator {
     /// When all of the operator's access ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
+    /// Set if it is a session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<Session>,
 }
 
 fn grant_before_roles() -> Grant {
@@ -48,7 +54,10 @@ impl Operator {
 
     /// Returns the first schema that can store it. Managers of earlier ones would take it for a permanent admin.
     pub fn since(&self) -> u32 {
-        let Self { id: _, name: _, created_at: _, invitation: _, grant, expires_at } = self;
+        let Self { id: _, name: _, created_at: _, invitation: _, grant, expires_at, session } = self;
+        if session.is_some() {
+            return SCHEMA_20;
+        }
         let is_plain = grant.is_admin() && expires_at.is_none() && !self.has_reusable_token();
         if is_plain { OLDEST_WRITTEN_SCHEMA } else { SCHEMA_17 }
     }
@@ -68,7 +77,7 @@ impl Record for Operator {
     }
 
     fn name(&self) -> Option<String> {
-        Some(self.name.clone())
+        self.session.is_none().then(|| self.name.clone())
     }
 
     fn label(&self) -> String {
@@ -150,6 +159,7 @@ impl State {
         }
         let draft = EventDraft::new("operator.updated", id, &operator.name, words.join("; "));
         self.operators.put(operator, self.revision);
+        self.end_sessions_of(&Voucher::Operator(id.clone()));
         Ok(draft)
     }
 
@@ -159,13 +169,15 @@ impl State {
         let invited = self.operators.get(id).filter(invites);
         let invited = invited.ok_or_else(|| Rejection::Conflict(format!("operator {id}")))?;
         let operator = Operator { invitation: None, ..Operator::clone(invited) };
-        let draft = EventDraft::new("operator.admitted", id, &operator.name, "");
+        let kind = if operator.session.is_some() { "session.opened" } else { "operator.admitted" };
+        let draft = EventDraft::new(kind, id, &operator.name, "");
         self.operators.put(operator, self.revision);
         Ok(draft)
     }
 
     pub(super) fn delete_operator(&mut self, id: &OperatorId) -> Result<EventDraft, Rejection> {
         let operator = self.operators.remove(id)?;
+        self.end_sessions_of(&Voucher::Operator(id.clone()));
         let words = self.revoke_tokens_of(id).unwrap_or_default();
         Ok(EventDraft::new("operator.removed", id, &operator.name, words))
     }

@@ -327,6 +327,7 @@ fn invited(id: &str, name: &str) -> Operator {
         invitation: Some(invitation),
         grant: Grant::ADMIN,
         expires_at: None,
+        session: None,
     }
 }
 

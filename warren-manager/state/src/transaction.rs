@@ -171,6 +171,7 @@ impl State {
                 return Ok(None);
             }
             Change::Notifier(change) => return self.change_notifier(change),
+            Change::Session(change) => return self.change_sessions(change),
             Change::Image(change) => return self.change_images(change),
             Change::MarkApplied(ids) => {
                 self.mark_applied(ids);

@@ -11,7 +11,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{Credentials, Error, Token, tls};
+use crate::{Credentials, Error, Fingerprint, Token, tls};
 
 /// Timeout of connecting and TLS. The lookup of the name is not part of it: that has the timeouts of `resolv.conf`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,8 +84,31 @@ impl Dialer {
     ///
     /// When the address is invalid.
     pub fn newcomer(address: &str, token: &Token) -> Result<Self, Error> {
-        let config = Arc::new(tls::newcomer(token)?);
-        Ok(Self { endpoint: endpoint(address)?, to: To::Tls(address.to_owned(), As::Newcomer(config)) })
+        let mismatch = "it belongs to another cluster than the token, or the CA was rotated since: create a new token";
+        Self::without_certificate(address, tls::pinned(token.digest(), mismatch)?)
+    }
+
+    /// Creates a dialer without a certificate, which trusts only the authority with this fingerprint.
+    ///
+    /// # Errors
+    ///
+    /// When the address is invalid.
+    pub fn pinned(address: &str, authority: Fingerprint) -> Result<Self, Error> {
+        let mismatch = "its CA has another fingerprint: it belongs to another cluster, or the CA was rotated";
+        Self::without_certificate(address, tls::pinned(authority.0, mismatch)?)
+    }
+
+    /// Creates a dialer without a certificate, which trusts a bundle of `authorities` in PEM.
+    ///
+    /// # Errors
+    ///
+    /// When the address or the bundle is invalid.
+    pub fn anonymous(address: &str, authorities: &str) -> Result<Self, Error> {
+        Self::without_certificate(address, tls::anonymous(authorities)?)
+    }
+
+    fn without_certificate(address: &str, config: ClientConfig) -> Result<Self, Error> {
+        Ok(Self { endpoint: endpoint(address)?, to: To::Tls(address.to_owned(), As::Newcomer(Arc::new(config))) })
     }
 
     /// Creates a dialer for the manager behind a Unix socket of this machine.

@@ -3,13 +3,14 @@
 //! Each cluster is its own certificate authority. Every member has a certificate that contains its cluster, role and id
 //! ([`Identity`]). Members' private keys never leave the machine that made them: only a signing request ([`Request`])
 //! does. A new node authenticates with a join [`Token`], which also contains the digest of the authority to trust. All
-//! connections use TLS 1.3 and, except that of a machine that joins with a token, authenticate both sides ([`Dialer`],
+//! connections use TLS 1.3 and, except those of a machine that joins and of a sign-in, authenticate both sides ([`Dialer`],
 //! [`incoming()`]).
 
 mod address;
 mod authority;
 mod credentials;
 mod dialer;
+mod envelope;
 mod expired;
 mod incoming;
 mod renewal;
@@ -23,11 +24,12 @@ pub use address::{OwnAddress, own_address};
 pub use authority::Authority;
 pub use credentials::{Credentials, authorities_digest};
 pub use dialer::{Dialer, check_address, is_about_certificates, reason};
+pub use envelope::Envelope;
 pub use expired::{prove_identity, proven_identity};
 pub use incoming::{Incoming, Peer, incoming};
 pub use renewal::{Asked, keep_valid};
 pub use request::Request;
-pub use token::{Secret, Token};
+pub use token::{Fingerprint, Secret, Token};
 
 /// An error of this crate.
 #[derive(Debug, thiserror::Error)]

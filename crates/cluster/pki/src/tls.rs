@@ -70,12 +70,23 @@ pub(crate) fn client(
     Ok(config)
 }
 
-/// Returns the configuration of a joining node: no client certificate, and trust only in the authority named by the
-/// token.
-pub(crate) fn newcomer(token: &token::Token) -> Result<ClientConfig, Error> {
+/// Returns the configuration of a client without a certificate, which trusts managers signed by one of `authorities`, in PEM.
+pub(crate) fn anonymous(authorities: &str) -> Result<ClientConfig, Error> {
+    let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(authorities.as_bytes()).collect();
+    let authorities = authorities.map_err(|error| Error::unusable("the CA certificate", error))?;
+    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
+    let config = config.map_err(|error| Error::unusable("the certificate", error))?;
+    let mut config = config.with_root_certificates(roots(&authorities)?).with_no_client_auth();
+    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    Ok(config)
+}
+
+/// Returns the configuration of a client without a certificate, which trusts only the authority with this digest. Managers
+/// of another are refused with the words `mismatch`.
+pub(crate) fn pinned(digest: [u8; 32], mismatch: &'static str) -> Result<ClientConfig, Error> {
     let unusable = |error: rustls::Error| Error::unusable("the certificate", error);
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
-    let verifier = Arc::new(Invited { digest: token.digest(), provider: provider() });
+    let verifier = Arc::new(Invited { digest, mismatch, provider: provider() });
     let config = config.map_err(unusable)?.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -87,6 +98,7 @@ pub(crate) fn newcomer(token: &token::Token) -> Result<ClientConfig, Error> {
 #[derive(Debug)]
 struct Invited {
     digest: [u8; 32],
+    mismatch: &'static str,
     provider: Arc<CryptoProvider>,
 }
 
@@ -101,10 +113,7 @@ impl ServerCertVerifier for Invited {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let authority = intermediates.iter().find(|certificate| token::digest(certificate) == self.digest);
         let Some(authority) = authority else {
-            return Err(rustls::Error::General(
-                "it belongs to another cluster than the token, or the CA was rotated since: create a new token"
-                    .to_owned(),
-            ));
+            return Err(rustls::Error::General(self.mismatch.to_owned()));
         };
         let roots = roots(&[authority.clone().into_owned()]);
         let roots = roots.map_err(|error| rustls::Error::General(error.to_string()))?;

@@ -41,6 +41,46 @@ impl Secret {
     pub fn hash(&self) -> String {
         HEXLOWER.encode(&Sha256::digest(self.0))
     }
+
+    /// The secret as text, which [`Token::read_secret`] parses.
+    #[must_use]
+    pub fn text(&self) -> String {
+        BASE32_NOPAD.encode(&self.0).to_lowercase()
+    }
+}
+
+/// The SHA-256 digest of an authority's certificate, written as `sha256:` and 64 hexadecimal digits. It is not secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint(pub(crate) [u8; DIGEST_LEN]);
+
+impl Fingerprint {
+    /// Returns the fingerprint of a certificate in PEM.
+    ///
+    /// # Errors
+    ///
+    /// When the certificate is invalid.
+    pub fn of(authority: &str) -> Result<Self, Error> {
+        let certificate = CertificateDer::from_pem_slice(authority.as_bytes());
+        Ok(Self(digest(&certificate.map_err(|error| Error::unusable("the CA certificate", error))?)))
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "sha256:{}", HEXLOWER.encode(&self.0))
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let digits = text.trim().strip_prefix("sha256:").map(str::to_lowercase);
+        let digest = digits.and_then(|digits| HEXLOWER.decode(digits.as_bytes()).ok()?.try_into().ok());
+        digest
+            .map(Self)
+            .ok_or_else(|| Error::unusable("the fingerprint", "it is not sha256: and 64 hexadecimal digits"))
+    }
 }
 
 /// A join token. Only [`fmt::Display`] shows its contents.
@@ -68,15 +108,13 @@ impl Token {
     ///
     /// When the certificate is invalid.
     pub fn new(authority: &str, secret: Secret) -> Result<Self, Error> {
-        let certificate = CertificateDer::from_pem_slice(authority.as_bytes());
-        let certificate = certificate.map_err(|error| Error::unusable("the CA certificate", error))?;
-        Ok(Self { digest: digest(&certificate), secret })
+        Ok(Self { digest: Fingerprint::of(authority)?.0, secret })
     }
 
     /// The secret as text, as sent in a join request.
     #[must_use]
     pub fn secret(&self) -> String {
-        BASE32_NOPAD.encode(&self.secret.0).to_lowercase()
+        self.secret.text()
     }
 
     /// Parses the secret of a join request.

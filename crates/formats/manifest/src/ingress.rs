@@ -197,6 +197,8 @@ shape! {
         redirect: Option<Redirect> => redirect,
         /// Answers with a fixed response.
         respond: Option<Respond> => respond,
+        /// Serves the shared web UI.
+        web_ui: Option<bool> => web_ui,
     }
 }
 
@@ -345,7 +347,7 @@ impl Irregular for Path {
             own.service_name = name;
             own.port = port.xor(inner_port).ok_or_else(|| Invalid::new(".backend", "must have one port"))?;
         }
-        let has_other = path.redirect.is_some() || path.respond.is_some() || !path.backends.is_empty();
+        let has_other = path.redirect.is_some() || path.respond.is_some() || path.web_ui || !path.backends.is_empty();
         path.backend.take_if(|own| has_other && own.service_name.is_empty());
         Ok(())
     }

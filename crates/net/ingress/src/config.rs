@@ -44,6 +44,7 @@ use crate::{
     samples::Samples,
     uptime::Vigil,
     waking::Sleeper,
+    web_ui::WebUi,
 };
 
 /// The CA certificates for the clients of a host.
@@ -83,6 +84,7 @@ pub(crate) struct Config {
     policies: HashMap<String, Arc<Policy>>,
     /// By service, for those that may sleep.
     vigils: HashMap<String, Arc<Vigil>>,
+    web_ui: Option<WebUi>,
     /// Whether an ingress is paused.
     pub(crate) has_pause: bool,
     /// Responses to ACME challenges: to HTTP-01 by token, to TLS-ALPN-01 by host.
@@ -123,6 +125,7 @@ impl Config {
         let (access_log, trace_share) = (AccessLog::new(wire), wire.trace_share);
         let (node, samples) = (wire.node_id.clone(), before.samples.next(&wire.services, Instant::now()));
         let mut config = Self { access_log, trace_share, samples, trusted_proxies, node, ports, ..Self::default() };
+        config.web_ui = wire.managers.as_ref().map(|cluster| WebUi::new(cluster, before.web_ui.as_ref()));
         // Most ingresses have one host and one rule.
         let count = wire.ingresses.len();
         config.policies.reserve(count);
@@ -139,6 +142,7 @@ impl Config {
             problems.extend(config.load_certificate(spec, wire, before));
             problems.extend(config.require_certificates(spec, wire, before));
         }
+        let ui_hosts = Vec::from_iter(wire.ingresses.iter().filter_map(|ingress| ingress.spec.as_ref()?.ui_host()));
         for ingress in &wire.ingresses {
             config.challenges.extend(ingress.challenges.clone());
             let Some(spec) = &ingress.spec else { continue };
@@ -171,6 +175,7 @@ impl Config {
                     client_ca,
                     redirect: path.redirect.as_ref().map(Redirect::new),
                     respond: path.respond.as_ref().map(FixedResponse::new),
+                    web_ui: config.web_ui.clone().filter(|_| path.web_ui),
                     policy: Arc::clone(&policy),
                     auth: auth.clone(),
                     mirror,
@@ -187,6 +192,11 @@ impl Config {
                 route
             };
             for rule in &spec.rules {
+                // A script from another path of that host could read the UI's sessions.
+                if spec.ui_host().is_none() && ui_hosts.contains(&rule.host.as_str()) {
+                    problems.push(format!("ingress {}: {} is the host of the web UI", spec.name, rule.host));
+                    continue;
+                }
                 rules.extend(rule.paths.iter().map(|path| (Match::new(&rule.host, path), route(&rule.host, path))));
             }
             if let Some(tcp) = &spec.tcp

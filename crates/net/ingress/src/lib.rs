@@ -23,6 +23,7 @@
 //! | `rate_limit` | how many requests each client may send |
 //! | `auth` | asks a service whether a request may be forwarded |
 //! | `cors` | which sites' scripts may read responses |
+//! | `web_ui` | requests for the shared web UI |
 //! | `headers` | which headers are forwarded |
 //! | `hash` | which requests the same container gets |
 //! | `endpoint`, `early_response` | connections to a container |
@@ -75,6 +76,7 @@ mod trace;
 mod uptime;
 mod validation;
 mod waking;
+mod web_ui;
 mod workers;
 
 pub use policy::network;

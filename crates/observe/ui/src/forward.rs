@@ -16,10 +16,7 @@ use tonic::{
 };
 use tonic_web::GrpcWebLayer;
 use tower::{Layer as _, ServiceExt as _, service_fn};
-use warren_proto::{
-    Method,
-    v1::{self, OperatorRole},
-};
+use warren_proto::{Method, pages::UPDATE_NODE, v1};
 
 use crate::{
     sessions::Session,
@@ -32,35 +29,21 @@ type Messages = BoxStream<'static, Result<Bytes, Status>>;
 /// The codec that leaves messages encoded.
 struct Verbatim;
 
-/// The only changes that the pages can make, also for an admin.
-const ACTIONS: [&str; 7] = [
-    "/warren.v1.Deployments/RestartService",
-    "/warren.v1.Deployments/RollbackService",
-    "/warren.v1.Deployments/ScaleService",
-    "/warren.v1.Deployments/SteerDeployment",
-    "/warren.v1.Jobs/StartJob",
-    "/warren.v1.Stacks/RollbackStack",
-    UPDATE_NODE,
-];
-
-const UPDATE_NODE: &str = "/warren.v1.Nodes/UpdateNode";
-
-/// The only read that needs a higher role than a viewer's: what a drain would stop.
-const DRAIN_PREVIEW: &str = "/warren.v1.Containers/ListUnmovableContainers";
-
-/// Methods that viewers may call, but pages must not: a session could get a certificate that outlives it.
-const RENEWAL: [&str; 2] = ["/warren.v1.Cluster/ConfirmAuthorities", "/warren.v1.Cluster/RequestCertificate"];
-
 /// Maximum size of a response, in bytes: a page of a list with all specs.
 const MAX_RESPONSE: usize = 256 << 20;
 
-/// Answers a gRPC-Web request. Dropping the future or the response cancels the call to the manager.
-pub(crate) async fn respond(upstream: Arc<Upstream>, session: Session, request: Request) -> Response {
+/// Answers a gRPC-Web request. Dropping the future or the response cancels the call to the manager. So does the
+/// end of `session`.
+pub(crate) async fn respond(upstream: Arc<Upstream>, session: Option<Session>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let relay = service_fn(move |request: tonic::Request<Bytes>| {
         let (upstream, path) = (Arc::clone(&upstream), path.clone());
         let messages = async move { call(&upstream, &path, request.into_inner()).await };
-        let messages = during(session.clone(), stream::once(messages).try_flatten().boxed());
+        let messages = stream::once(messages).try_flatten().boxed();
+        let messages = match session.clone() {
+            Some(session) => during(session, messages),
+            None => messages,
+        };
         std::future::ready(Ok::<_, Status>(tonic::Response::new(messages)))
     });
     let grpc = service_fn(move |request: http::Request<tonic::body::Body>| {
@@ -73,21 +56,17 @@ pub(crate) async fn respond(upstream: Arc<Upstream>, session: Session, request: 
 }
 
 async fn call(upstream: &Upstream, path: &str, message: Bytes) -> Result<Messages, Status> {
-    let Some(method) = Method::of(path).filter(|method| is_read(method) || ACTIONS.contains(&method.path)) else {
+    let Some(method) = Method::of(path).filter(|method| method.is_for_pages()) else {
         return Err(Status::permission_denied(format!("the web UI cannot call {path}: use the command line")));
     };
     let message = if method.path == UPDATE_NODE { only_availability(message)? } else { message };
     match attempt(upstream.connection(), method, message.clone()).await {
         // An action may have been carried out, so only the user can repeat it.
-        Err(status) if status.code() == Code::Unavailable && is_read(method) => {
+        Err(status) if status.code() == Code::Unavailable && method.is_page_read() => {
             attempt(upstream.connection(), method, message).await
         }
         outcome => outcome,
     }
-}
-
-fn is_read(method: &Method) -> bool {
-    method.path == DRAIN_PREVIEW || (method.role == OperatorRole::Viewer && !RENEWAL.contains(&method.path))
 }
 
 /// Reduces the update of a node to its availability. With labels, a session could choose which node gets a service's
@@ -180,17 +159,5 @@ mod tests {
 
         let forwarded = only_availability(with_labels.encode_to_vec().into()).expect("a valid message");
         assert_eq!(forwarded, drain.encode_to_vec());
-    }
-
-    #[test]
-    fn only_the_actions_change_anything() {
-        for path in ACTIONS {
-            let role = if path == UPDATE_NODE { OperatorRole::Admin } else { OperatorRole::Deployer };
-            assert_eq!(Method::of(path).map(|method| method.role), Some(role), "{path}");
-        }
-        for Method { path, .. } in Method::ALL.iter().filter(|method| is_read(method)) {
-            let verbs = ["/Get", "/List", "/Stream", "/Watch", "/Compare", "/Export"];
-            assert!(verbs.iter().any(|verb| path.contains(verb)), "is {path} safe to forward and to retry?");
-        }
     }
 }

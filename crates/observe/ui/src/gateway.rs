@@ -60,7 +60,6 @@ struct Shared {
     upstream: Arc<Upstream>,
 }
 
-const KEY_HEADER: &str = "warren-session-key";
 /// Maximum size of the body that should be a token, in bytes.
 const MAX_TOKEN: usize = 1024;
 const UNAUTHORIZED: (StatusCode, &str) =
@@ -142,13 +141,9 @@ impl Shared {
 
     /// Returns the session whose cookie and key a request has.
     fn session(&self, port: BrowserPort, request: &HeaderMap) -> Option<Session> {
-        let (key, name) = (request.get(KEY_HEADER)?.to_str().ok()?, cookie_name(port));
-        // The cookies of everything else on this host are here too: they need not be ASCII, and may have the same name.
-        let cookies = String::from_utf8_lossy(request.get(header::COOKIE)?.as_bytes());
-        cookies.split(';').find_map(|cookie| {
-            let cookie = cookie.trim().strip_prefix(&name)?.strip_prefix('=')?.to_owned();
-            self.sessions().find(&Secrets { cookie, key: key.to_owned() }, SystemTime::now())
-        })
+        let key = request.get(guard::KEY_HEADER)?.to_str().ok()?;
+        let find = |cookie| self.sessions().find(&Secrets { cookie, key: key.to_owned() }, SystemTime::now());
+        guard::cookies(request, &cookie_name(port)).into_iter().find_map(find)
     }
 }
 
@@ -185,7 +180,7 @@ async fn call(
     request: Request,
 ) -> Response {
     let Some(session) = shared.session(port, request.headers()) else { return UNAUTHORIZED.into_response() };
-    forward::respond(Arc::clone(&shared.upstream), session, request).await
+    forward::respond(Arc::clone(&shared.upstream), Some(session), request).await
 }
 
 /// All ports of a host share its cookies, so with one name, a second gateway would replace the cookie of the first.

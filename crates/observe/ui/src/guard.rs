@@ -5,11 +5,16 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 /// The port in the browser's address bar. Behind `ssh -L`, it need not be the gateway's.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BrowserPort(pub(crate) u16);
+
+/// The header with the half of a session that the page stores. The other half is a cookie.
+pub(crate) const KEY_HEADER: &str = "warren-session-key";
+
+pub(crate) const FOREIGN_ORIGIN: &str = "the Origin header must match the Host header\n";
 
 /// Names that no DNS server controls. A site could make any other name resolve to loopback, and then be of the same
 /// origin as the gateway.
@@ -41,20 +46,34 @@ pub(crate) async fn protect(mut request: Request, next: Next) -> Response {
         }
         Err(why) => (StatusCode::FORBIDDEN, why).into_response(),
     };
+    add_headers(&mut response);
+    response
+}
+
+pub(crate) fn add_headers(response: &mut Response) {
     for (name, value) in RESPONSE_HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
-    response
+}
+
+/// Whether a request is of a page at `origin`, or changes nothing and is of no other origin's script.
+pub(crate) fn is_same_origin<B>(request: &http::Request<B>, origin: &str) -> bool {
+    request.headers().get(header::ORIGIN).map_or(request.method().is_safe(), |sent| sent == origin)
+}
+
+/// Returns the values of all cookies with this name. Those of other servers on the host need not be ASCII, and may have the
+/// same name.
+pub(crate) fn cookies(request: &HeaderMap, name: &str) -> Vec<String> {
+    let all = request.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let value =
+        |cookie| Some(str::from_utf8(cookie).ok()?.trim_ascii().strip_prefix(name)?.strip_prefix('=')?.to_owned());
+    all.filter_map(value).collect()
 }
 
 fn admit(request: &Request) -> Result<BrowserPort, &'static str> {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let port = loopback_port(host).ok_or("the Host header must name 127.0.0.1, localhost or [::1]\n")?;
-    let is_own = match request.headers().get(header::ORIGIN) {
-        Some(origin) => origin.as_bytes().strip_prefix(b"http://") == Some(host.as_bytes()),
-        None => request.method().is_safe(),
-    };
-    is_own.then_some(BrowserPort(port)).ok_or("the Origin header must match the Host header\n")
+    is_same_origin(request, &format!("http://{host}")).then_some(BrowserPort(port)).ok_or(FOREIGN_ORIGIN)
 }
 
 fn loopback_port(host: &str) -> Option<u16> {

@@ -1,7 +1,7 @@
-//! The gateway behind `warren ui`: serves the pages on loopback, and forwards their gRPC-Web calls to a manager.
+//! The gateways of the web UI. They serve the pages, and forward their gRPC-Web calls to a manager without decoding them.
 //!
-//! Calls are made with the identity of whoever runs the gateway, and the manager decides what that permits. The gateway
-//! keeps web sites and the machine's other users from using this identity. It never decodes a message.
+//! [`Gateway`] is behind `warren ui`. It listens on loopback, makes the calls with the identity of whoever runs it, and keeps
+//! web sites and the machine's other users from using that. [`SharedGateway`] is in each node's ingress, and has no identity.
 
 mod assets;
 mod forward;
@@ -9,8 +9,10 @@ mod gateway;
 mod guard;
 mod peer;
 mod sessions;
+mod shared;
 mod upstream;
 
 pub use assets::Assets;
 pub use gateway::{Gateway, Links, Options};
+pub use shared::SharedGateway;
 pub use upstream::Upstream;

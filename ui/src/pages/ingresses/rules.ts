@@ -34,7 +34,8 @@ function shares(backends: IngressBackend[]): Rule["targets"] {
   }));
 }
 
-function targets(host: string, { respond, redirect, backend, backends }: IngressPath): Rule["targets"] {
+function targets(host: string, { respond, redirect, backend, backends, webUi }: IngressPath): Rule["targets"] {
+  if (webUi) return [{ text: "web UI" }];
   if (respond) return [{ text: `status ${respond.status}` }];
   if (redirect) return [{ text: `redirect to ${redirect.scheme && `${redirect.scheme}://`}${redirect.host || host}` }];
   return shares(backend ? [backend] : backends);

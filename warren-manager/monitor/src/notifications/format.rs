@@ -27,34 +27,62 @@ pub struct HttpPayload {
     pub body: String,
 }
 
-/// Words a batch, beside which `omitted` notifications were lost. Returns `None` for a heartbeat, which has no content.
+/// Like [`payload_with_links`], for a cluster without a shared web UI.
 #[must_use]
 pub fn payload(kind: NotifierType, cluster: &str, batch: &[Notification], omitted: usize) -> Option<HttpPayload> {
+    payload_with_links(kind, cluster, None, batch, omitted)
+}
+
+/// Words a batch, beside which `omitted` notifications were lost. Returns `None` for a heartbeat, which has no content.
+#[must_use]
+pub fn payload_with_links(
+    kind: NotifierType,
+    cluster: &str,
+    ui_host: Option<&str>,
+    batch: &[Notification],
+    omitted: usize,
+) -> Option<HttpPayload> {
+    let link = |news: &Notification| ui_host.map(|host| format!("https://{host}{}", page_of(news)));
+    // A chat gets one link: that of the first paragraph.
+    let first_link = || listed(batch).first().and_then(|news| link(news));
     let as_json =
         |body: Value| HttpPayload { headers: vec![("Content-Type", "application/json")], body: body.to_string() };
     Some(match kind {
         NotifierType::Heartbeat => return None,
         NotifierType::Webhook | NotifierType::Unspecified => {
-            let notifications: Vec<_> = batch.iter().map(to_json).collect();
+            let notifications: Vec<_> = batch.iter().map(|news| to_json(news, link(news))).collect();
             as_json(json!({"version": 1, "cluster": cluster, "notifications": notifications, "omitted": omitted}))
         }
         NotifierType::Slack => {
             let text = text(batch, omitted, for_slack);
             let section = json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
+            let as_block = |url| json!({"type": "context", "elements": [{"type": "mrkdwn", "text": format!("<{url}|Open in Warren>")}]});
+            let blocks = Vec::from_iter([section].into_iter().chain(first_link().map(as_block)));
             as_json(
-                json!({"text": text, "blocks": [section], "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}),
+                json!({"text": text, "blocks": blocks, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}),
             )
         }
         NotifierType::Ntfy => {
             let priority =
                 if batch.iter().any(|news| urgency(news) == Severity::Critical) { "high" } else { "default" };
             let headers = vec![("Content-Type", "text/plain; charset=utf-8"), ("Priority", priority)];
-            HttpPayload { headers, body: text(batch, omitted, str::to_owned) }
+            let last_line = first_link().map(|url| format!("\n{url}")).unwrap_or_default();
+            HttpPayload { headers, body: text(batch, omitted, str::to_owned) + &last_line }
         }
     })
 }
 
-fn to_json(news: &Notification) -> Value {
+/// Returns the path of the page that shows a notification's subject. Ids and the names of stacks and services need no escapes.
+fn page_of(Notification { stack, incident, object_kind, name, .. }: &Notification) -> String {
+    match stack {
+        Some(stack) if !incident.is_empty() => format!("/incidents/{incident}?stack={stack}"),
+        Some(stack) if object_kind == "service" => format!("/stacks/{stack}/services/{name}"),
+        Some(stack) => format!("/stacks/{stack}"),
+        None => "/".to_owned(),
+    }
+}
+
+fn to_json(news: &Notification, link: Option<String>) -> Value {
     json!({
         "event": news.event,
         "problem": Some(&news.problem).filter(|id| !id.is_empty()),
@@ -67,18 +95,24 @@ fn to_json(news: &Notification) -> Value {
         "why": news.why,
         "nextStep": news.next_step,
         "incident": Some(&news.incident).filter(|id| !id.is_empty()),
+        "link": link,
     })
 }
 
-/// Lists the worst notifications that fit, and counts the others.
-fn text(batch: &[Notification], omitted: usize, escape: impl Fn(&str) -> String) -> String {
+/// Returns the notifications for a chat, the worst first.
+fn listed(batch: &[Notification]) -> Vec<&Notification> {
     // Of a problem that has changed while it waited, only the last word counts.
     let is_last = |(at, news): &(usize, &Notification)| {
         news.problem.is_empty() || batch[at + 1..].iter().all(|later| later.problem != news.problem)
     };
     let mut sorted: Vec<_> = batch.iter().enumerate().filter(is_last).map(|(_, news)| news).collect();
     sorted.sort_by_key(|news| Reverse(urgency(news)));
+    sorted
+}
 
+/// Lists the worst notifications that fit, and counts the others.
+fn text(batch: &[Notification], omitted: usize, escape: impl Fn(&str) -> String) -> String {
+    let sorted = listed(batch);
     let mut text = String::new();
     let mut rest = omitted + sorted.len();
     for news in sorted {
@@ -131,6 +165,17 @@ mod tests {
         let slack: Value = serde_json::from_str(&body(NotifierType::Slack)).expect("JSON");
         assert_eq!(slack["text"], "WARNING: &lt;!channel&gt; @\u{200b}all  CRITICAL: x");
         assert_eq!(slack["blocks"][0]["text"]["type"], "plain_text");
+    }
+
+    #[test]
+    fn a_chat_gets_the_link_of_the_worst() {
+        let of_shop = Notification { stack: "shop".parse().ok(), ..saying("slow") };
+        let batch =
+            [of_shop.clone(), Notification { severity: Severity::Critical, incident: "9g".to_owned(), ..of_shop }];
+        let body = |kind| payload_with_links(kind, "", Some("ui.example"), &batch, 0).expect("a payload").body;
+        assert!(body(NotifierType::Ntfy).ends_with("\nhttps://ui.example/incidents/9g?stack=shop"));
+        assert!(body(NotifierType::Slack).contains("<https://ui.example/incidents/9g?stack=shop|"));
+        assert!(body(NotifierType::Webhook).contains(r#""link":"https://ui.example/stacks/shop""#));
     }
 
     #[test]

@@ -16,9 +16,12 @@ pub(super) fn problems(
     let sources = state.stack_sources().filter(|(stack, source)| scope.includes(stack) && !source.overridden);
     let mut problems = Vec::from_iter(sources.filter_map(|(stack, source)| failed_commit(stack, source)));
 
-    for (stack, source) in state.stack_sources().filter(|(stack, it)| scope.includes(stack) && !it.fetch_error.is_empty()) {
+    for (stack, source) in
+        state.stack_sources().filter(|(stack, it)| scope.includes(stack) && !it.fetch_error.is_empty())
+    {
         let branch = source.branch.as_ref().map_or("", |branch| &branch.name);
-        let subject = ProblemSubject::new("branch", stack, branch).advise("check the Git server, and the follower's key or token");
+        let subject = ProblemSubject::new("branch", stack, branch)
+            .advise("check the Git server, and the follower's key or token");
         let message = format!("stack {stack} does not follow its branch: {}", source.fetch_error);
         problems.push(subject.has(ProblemKind::BranchNotFollowed, Severity::Warning, message));
     }

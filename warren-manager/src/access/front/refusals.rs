@@ -3,12 +3,16 @@
 use tonic::Status;
 use warren_pki::Role;
 
-use crate::state::OperatorRole;
+use crate::{
+    caller::session_ended,
+    state::{OperatorRole, SESSION_PREFIX},
+};
 
 /// Refuses a certificate whose owner is not in the state.
 pub(super) fn not_a_member(role: Role, id: &str) -> Status {
     const WHY: &str = "is not a member of this cluster, or was removed from it";
     Status::permission_denied(match role {
+        Role::Admin if id.starts_with(SESSION_PREFIX) => return session_ended(),
         // The certificates of viewers and deployers say `admin` too.
         Role::Admin => format!("the operator of this login {WHY}: ask an admin for a new token"),
         Role::Manager | Role::Worker => format!("{role}/{id} {WHY}"),
@@ -51,6 +55,7 @@ fn action(path: &str) -> Option<&'static str> {
         ("Secrets", _) => "create, change or remove secrets and configs",
         ("Services", "ApplyServices" | "ValidateObjects") => "apply manifests with an earlier version of `warren`",
         ("Services", _) | ("Deployments", "UpdateServiceImage") => "create, change or remove services",
+        ("SignIn", _) => "manage sessions, the shared web UI or single sign-on",
         ("Stacks", "Apply") => "apply changes, even in a dry run",
         ("Stacks", "DeleteObjects" | "DeleteStack") => "remove stacks or their objects",
         ("Stacks", "RollbackStack") => "roll back stacks",

@@ -19,7 +19,15 @@ use crate::{
 
 fn admin(id: &str, name: &str) -> Operator {
     let (id, name) = (id.into(), name.to_owned());
-    Operator { id, name, created_at: Timestamp(1), invitation: None, grant: Grant::ADMIN, expires_at: None }
+    Operator {
+        id,
+        name,
+        created_at: Timestamp(1),
+        invitation: None,
+        grant: Grant::ADMIN,
+        expires_at: None,
+        session: None,
+    }
 }
 
 fn with_operator() -> State {

@@ -65,7 +65,8 @@ impl ClusterApi {
         let new = SealedAuthority { certificate: new.certificate_pem().to_owned(), key };
         // The rotation would wait for expired operators, which cannot confirm anything.
         let now = self.0.environment.now();
-        let expired = state.operators().filter(|operator| operator.invitation.is_none() && operator.has_expired(now));
+        let expired =
+            state.operators().filter(|it| it.invitation.is_none() && it.session.is_none() && it.has_expired(now));
         let mut changes: Vec<_> = expired.map(|operator| Change::DeleteOperator { id: operator.id.clone() }).collect();
         changes.push(Change::BeginRotation(new));
         self.0.commit_once(request_id, changes).await

@@ -116,6 +116,7 @@ fn an_ingress_needs_the_schema_of_its_newest_field_or_value() {
         (json!({"rateLimit": {"key": {"path": true}}}), 15),
         (json!({"tcp": {}}), 16),
         (path(json!({"rewriteLocation": true})), 17),
+        (path(json!({"webUi": true})), 20),
     ] {
         assert_eq!(Ingress::since(&parsed(&fields)), schema, "{fields}");
     }

@@ -13,6 +13,23 @@ fn stack_of(id: &str) -> Stack {
     if id.ends_with('2') { "prod".parse().expect("a stack") } else { Stack::DEFAULT }
 }
 
+fn session_change() -> impl Strategy<Value = SessionChange> {
+    let open = |(id, owner): (String, String)| {
+        let voucher = Voucher::Operator(owner.as_str().into());
+        let session = Some(Session { kind: warren_proto::v1::SessionKind::Page, voucher });
+        SessionChange::Open {
+            operator: Box::new(Operator { session, ..invited(&id, &owner) }),
+            provider: None,
+            token: None,
+        }
+    };
+    prop_oneof![
+        (id(SESSION_PREFIX, 3), id("o", 3)).prop_map(open),
+        id(SESSION_PREFIX, 3).prop_map(|id| SessionChange::End(id.as_str().into())),
+        (0..20_u64).prop_map(|now| SessionChange::Expire(Timestamp(now))),
+    ]
+}
+
 /// Changes of containers.
 fn container_change() -> impl Strategy<Value = Change> {
     let (container_id, node_id, service_id) = (id("c", 6), id("n", 3), id("s", 3));
@@ -249,6 +266,7 @@ fn object_change() -> impl Strategy<Value = Change> {
         1 => backup_change().prop_map(Change::Backup),
         1 => incident_change().prop_map(Change::Incident),
         1 => notifier_change().prop_map(Change::Notifier),
+        1 => session_change().prop_map(Change::Session),
         1 => image_change().prop_map(Change::Image),
         2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
         1 => node_id.prop_map(|id| Change::DeleteNode { id: id.as_str().into() }),
@@ -477,6 +495,7 @@ fn kind_of(change: &Change) -> usize {
         Change::RemoveUnready { .. } => 59,
         Change::Incident(_) => 60,
         Change::Scale(_) => 61,
+        Change::Session(_) => 62,
     }
 }
 
@@ -494,7 +513,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..62).collect());
+    assert_eq!(kinds, (0..63).collect());
 }
 
 proptest! {

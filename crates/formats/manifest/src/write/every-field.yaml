@@ -127,6 +127,7 @@ spec:
     - {path: /api, serviceName: api, servicePort: 8000, mirror: {service: api-next, port: 8000, percent: 0}}
     - {path: /old, redirect: {scheme: https, host: b.example, status: 308}, replacePath: /new, rewriteLocation: true}
     - {path: /same, redirect: {}}
+    - {path: /ui, webUi: true}
     - {path: /gone, respond: {status: 410}}
     - {path: '/users/\d+', pathType: RegularExpression, serviceName: api, servicePort: 8000}
     - {path: /robots.txt, pathType: Exact, respond: {body: "User-agent: *\nDisallow: /\n", contentType: text/plain}}

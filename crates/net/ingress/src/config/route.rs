@@ -17,6 +17,7 @@ use crate::{
     body::{Body, Content},
     endpoint::{Endpoint, Load},
     policy::{self, Policy},
+    web_ui::WebUi,
 };
 
 /// Target of a redirect.
@@ -98,6 +99,8 @@ pub(crate) struct Route {
     pub(crate) client_ca: Option<[u8; 32]>,
     pub(crate) redirect: Option<Redirect>,
     pub(crate) respond: Option<FixedResponse>,
+    /// Set if the rule serves the shared web UI.
+    pub(crate) web_ui: Option<WebUi>,
     pub(crate) policy: Arc<Policy>,
     pub(crate) auth: Option<Arc<ForwardAuth>>,
     pub(crate) mirror: Option<Arc<Mirror>>,

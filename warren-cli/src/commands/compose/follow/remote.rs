@@ -51,7 +51,9 @@ impl GitRemote {
         };
         let (credentials, location) = split_credentials(rest);
         if location.contains('?') {
-            return Err(Error::Usage("the URL cannot have a query: put a token in a file, for --token-file".to_owned()));
+            return Err(Error::Usage(
+                "the URL cannot have a query: put a token in a file, for --token-file".to_owned(),
+            ));
         }
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let decoded =

@@ -1,18 +1,17 @@
-//! Opens a link in the user's browser, or says how to.
+//! Opens a link in the user's browser.
 
 use std::{env, process::Stdio};
 
 use tokio::process::Command;
-use warren_ui::Links;
 
 use crate::output;
 
 /// What decides which browser can be opened.
 #[derive(Debug)]
-pub(super) struct Desktop {
+pub(crate) struct Desktop {
     /// `BROWSER`: commands separated by colons, in which `%s` stands for the link.
     browsers: String,
-    has_display: bool,
+    pub(crate) has_display: bool,
     is_sudo: bool,
 }
 
@@ -23,7 +22,7 @@ const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" }
 const TEXT_BROWSERS: [&str; 6] = ["elinks", "links", "links2", "lynx", "w3m", "www-browser"];
 
 impl Desktop {
-    pub(super) fn current() -> Self {
+    pub(crate) fn current() -> Self {
         let is_set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
         Self {
             browsers: env::var("BROWSER").unwrap_or_default(),
@@ -35,18 +34,14 @@ impl Desktop {
         }
     }
 
-    /// Opens a link of its own, so that the printed one never is in the process list. Does not wait for the browser.
-    pub(super) fn open(&self, links: &Links, port: u16) {
-        let commands = self.commands(&links.issue_for(rustix::process::geteuid().as_raw()));
-        if !commands.is_empty() {
+    /// Opens a link without waiting for the browser. Returns whether there is a browser to try.
+    pub(crate) fn open(&self, link: &str) -> bool {
+        let commands = self.commands(link);
+        let has_browser = !commands.is_empty();
+        if has_browser {
             tokio::spawn(run_until_success(commands));
-        } else if self.has_display {
-            eprintln!("Open the link yourself: a browser should not run as root.");
-        } else {
-            let system = rustix::system::uname();
-            let host = system.nodename().to_string_lossy();
-            eprintln!("To open it on another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} {host}");
         }
+        has_browser
     }
 
     /// Returns the commands to try, in order.
