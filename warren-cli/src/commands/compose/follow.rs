@@ -116,7 +116,8 @@ pub(super) async fn run(
     let stack = named_stack(project, client).map(|stack| stack.to_string());
     let checkout = Checkout::new(remote, arguments.branch.clone(), project.relative_directory(), stack)?;
     let (client, retries_invalid) = (client.clone(), !arguments.once);
-    let mut follower = Follower { arguments, project, client, checkout, unrecorded: None, failed_fetches: 0, retries_invalid };
+    let mut follower =
+        Follower { arguments, project, client, checkout, unrecorded: None, failed_fetches: 0, retries_invalid };
     if arguments.once {
         return match follower.round().await? {
             Outcome::Deployed(_, client, plan) => waiting::planned(&client, &plan, arguments.wait).await,
@@ -234,8 +235,11 @@ impl Follower<'_> {
         self.failed_fetches = if fetched.is_ok() { 0 } else { self.failed_fetches.saturating_add(1) };
         let fetch_error = fetched.as_ref().err().map(|error| self.describe(error)).unwrap_or_default();
         for v1::Stack { name, source, .. } in stacks {
-            let Some(known) = source.as_mut().filter(|known| known.fetch_error.is_empty() == fetched.is_err()) else { continue };
-            if known.follower == self.checkout.follower() && (fetched.is_ok() || self.failed_fetches >= FAILED_FETCHES) {
+            let Some(known) = source.as_mut().filter(|known| known.fetch_error.is_empty() == fetched.is_err()) else {
+                continue;
+            };
+            if known.follower == self.checkout.follower() && (fetched.is_ok() || self.failed_fetches >= FAILED_FETCHES)
+            {
                 let next = v1::StackSource { fetch_error: fetch_error.clone(), ..known.clone() };
                 record(&self.client.in_stack(name.parse().unwrap_or_default()), known.clone(), &next).await?;
                 *known = next;
@@ -340,7 +344,8 @@ impl Follower<'_> {
     /// Words an error for viewers and notifiers. It may quote a variable.
     fn describe(&self, error: &Error) -> String {
         let text = error.to_string().replace(&format!("{}/", self.checkout.directory().display()), "");
-        let variables = env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let variables =
+            env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let mut text = Mask::new(secrets_in_env(variables)).apply_to_str(&text);
         text.truncate(text.floor_char_boundary(MAX_ERROR));
         text
@@ -361,7 +366,10 @@ async fn apply(
         // Only a new commit resolves tags, and not those that the leader follows: it knows which digests have failed.
         let is_followed = |name: &String| request.services().any(|it| it.name == *name && it.follow_image.is_some());
         proto.resolve_images.retain(|name| step == Step::Deploy && !is_followed(name));
-        Ok::<_, Error>(request.explain(pipeline.apply(request, proto).await?))
+        let mut plan = pipeline.apply(request, proto).await?;
+        // It is printed to a journal, or to the log of a pipeline.
+        plan.objects.iter_mut().flat_map(|object| &mut object.changes).for_each(v1::FieldChange::hide_sensitive_values);
+        Ok::<_, Error>(request.explain(plan))
     };
 
     // What can be refused is refused before anything is built.
@@ -381,9 +389,7 @@ async fn apply(
     pipeline.warn(&translation);
     let request = ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, SCOPE)?;
     pipeline.push_files(&request).await?;
-    let mut applied = send(pipeline, &request, false).await?;
-    // This output goes to a journal, or to the log of a pipeline.
-    applied.objects.iter_mut().flat_map(|object| &mut object.changes).for_each(v1::FieldChange::hide_sensitive_values);
+    let applied = send(pipeline, &request, false).await?;
     for object in applied.objects.iter().filter(|object| is_change(object)) {
         output::warn_all(&object.warnings);
         for line in plan::lines(object, false).into_iter().chain(plan::details(object)) {
