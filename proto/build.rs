@@ -232,7 +232,8 @@ fn sensitive_paths(message: &MessageDescriptor) -> Vec<Vec<String>> {
 fn redacted_response(method: &MethodDescriptor) -> Option<MessageDescriptor> {
     let response = method.output();
     let is_shown = variant(method, "role")? == "Viewer" || ACTED_ON_BY_PAGES.contains(&method.parent_service().name());
-    (is_shown && !sensitive_paths(&response).is_empty()).then_some(response)
+    let is_own_secret = method.name() == "CreateUiLink";
+    (is_shown && !is_own_secret && !sensitive_paths(&response).is_empty()).then_some(response)
 }
 
 /// Returns the Rust code of the implementations of `Redact`, and of the paths of the sensitive fields of specs.

@@ -111,7 +111,10 @@ export function startSession(): void {
 
 export async function signOut(): Promise<void> {
   // If the gateway does not answer, forgetting the key is enough: the cookie is of no use without it.
-  await fetchInSession("/session", { method: "DELETE" }).catch(() => undefined);
+  const response = await fetchInSession("/session", { method: "DELETE" }).catch(() => undefined);
   localStorage.removeItem(KEY);
-  session.set({});
+  const isOver = !isShared || response?.ok === true || response?.status === 401;
+  session.set(
+    isOver ? {} : { refusal: "this browser has forgotten the session, but no manager has confirmed its end" },
+  );
 }

@@ -29,6 +29,17 @@ scenario("the shared web UI", () => {
     excuse(/status of 40[34]|request to http:/);
   });
 
+  test("a viewer gets a link too, and a limit on addresses stays until it is lifted", async () => {
+    const viewer = await phone((await warren("ui link", await logIn("vera", "--role viewer"))).trim());
+    await shows(viewer.getByRole("main"), "Services working");
+    await viewer.context().close();
+
+    const enable = `ui enable --host ${HOST} --cert ${CERTIFICATE} --key ${KEY}`;
+    await warren(`${enable} --allow ${cluster.router}/32`);
+    assert((await warren(enable)).includes(`for ${cluster.router}/32`));
+    assert.match(await warren(`${enable} --allow all`), /for all addresses/);
+  });
+
   test("the managers allow an admin's session only what a page may do, also without the gateway", async () => {
     // A link's secret in an operator's token gives the command line the certificate that a node would have.
     const printed = await warren("operator create unused --role viewer");
@@ -58,7 +69,7 @@ scenario("the shared web UI", () => {
 
   test("a deployer can neither take its host nor serve it", async () => {
     const deployer = await logIn("dana", "--role deployer --stack shop --stack warren-ui");
-    await assert.rejects(warren("ingress rm warren-ui/warren-ui", deployer), /no access/);
+    await assert.rejects(warren("ingress rm warren-ui/warren-ui", deployer), /stack of the web UI/);
     const file = join(cluster.directory, "claim.yaml");
     const tls = { autoIssue: true };
     for (const [host, path] of [

@@ -395,7 +395,7 @@ impl Ingress {
         let trusted_proxies = self.options.trusted_proxies.iter().map(ToString::to_string).collect();
         let managers = specs().any(|spec| spec.ui_host().is_some()).then(|| v1::ManagerAccess {
             managers: tables.managers.iter().map(ToString::to_string).collect(),
-            authorities: self.managers.credentials().map(|own| own.authorities()).unwrap_or_default(),
+            authorities: self.managers.trust_bundle(),
         });
         let Options { http, https, access_log, access_log_share, trace_share, .. } = self.options;
         v1::IngressConfig {

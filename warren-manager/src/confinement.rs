@@ -45,10 +45,16 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
         return Err(Denial::new("the web UI cannot change its own stack: use the command line"));
     }
     let Some(mut grant) = current() else { return Ok(()) };
+    let review = |grant: &Grant| {
+        let mut review = Review { grant, state, protected: BTreeMap::new() };
+        changes.iter().try_for_each(|change| review.change(change))
+    };
+    review(&grant)?;
     // Who could replace the UI's ingress, or mount its certificate, could take the sessions of admins.
-    grant.stacks.retain(|stack| Some(stack) != ui_stack);
-    let mut review = Review { grant: &grant, state, protected: BTreeMap::new() };
-    changes.iter().try_for_each(|change| review.change(change))
+    if ui_stack.is_some_and(|stack| grant.stacks.remove(stack)) && review(&grant).is_err() {
+        return Err(Denial::needs_admin("change the stack of the web UI".to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns what is protected from the current task's caller in a stack: nothing, for an admin.

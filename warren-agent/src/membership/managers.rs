@@ -123,7 +123,13 @@ impl Managers {
         Ok(self.certificate.borrow().clone())
     }
 
-    pub(crate) fn credentials(&self) -> Option<Credentials> {
+    /// Returns the trust bundle in PEM, also before the first connection; empty if the node has no certificate.
+    pub(crate) fn trust_bundle(&self) -> String {
+        let loaded = || Some(self.load().ok()??.1);
+        self.credentials().or_else(loaded).map(|own| own.authorities()).unwrap_or_default()
+    }
+
+    fn credentials(&self) -> Option<Credentials> {
         self.certificate.borrow().as_ref().map(|(_, credentials)| credentials.clone())
     }
 

@@ -53,7 +53,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
 }
 
 fn find<'a>(all: &'a [v1::Session], named: &str) -> Result<Vec<&'a v1::Session>, Error> {
-    let of_name = Vec::from_iter(all.iter().filter(|session| session.name == named));
+    let of_name = Vec::from_iter(all.iter().filter(|session| session.name.eq_ignore_ascii_case(named)));
     let of_id = Vec::from_iter(all.iter().filter(|session| !named.is_empty() && session.id.starts_with(named)));
     match (of_name.len(), of_id.len()) {
         (1.., _) => Ok(of_name),

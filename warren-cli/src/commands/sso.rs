@@ -122,7 +122,7 @@ async fn enable(arguments: EnableArguments, client: &ClientArguments) -> Result<
     }
     let provider = v1::IdentityProvider {
         name: name.clone(),
-        issuer,
+        issuer: issuer.trim_end_matches("/.well-known/openid-configuration").to_owned(),
         client_id: client_id.unwrap_or_default(),
         cli_client_id: cli_client_id.unwrap_or_default(),
         audience: audience.unwrap_or_default(),
@@ -138,6 +138,7 @@ async fn enable(arguments: EnableArguments, client: &ClientArguments) -> Result<
     client.sign_in().await?.put_identity_provider(request.clone()).await.map_err(session::refused)?;
     say!("provider {} enabled", printable(&name));
     output::fields(&usage(&request.provider.unwrap_or_default(), &settings));
+    say!("only a sign-in can test its client and its rules: try one now");
     Ok(())
 }
 

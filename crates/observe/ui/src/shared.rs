@@ -206,6 +206,10 @@ impl SharedState {
 
     /// Returns the connection of the session that a request has.
     fn upstream(&self, request: &HeaderMap) -> Result<Arc<Upstream>, Status> {
+        // A page that is told that its session has ended forgets it.
+        if self.cluster.authorities.is_empty() {
+            return Err(Status::unavailable("this node knows no manager yet"));
+        }
         let key = request.get(guard::KEY_HEADER).and_then(|key| key.to_str().ok()).unwrap_or_default();
         let mut envelopes =
             guard::cookies(request, COOKIE).into_iter().map(|sealed| Envelope { sealed, key: key.to_owned() });

@@ -31,6 +31,15 @@ pub(super) fn parse(text: &str) -> Result<v1::SignInRule, String> {
             (None, None) => return Err(FORM.to_owned()),
         }
     }
+    let looks_like_more = |it: &v1::ClaimCondition| {
+        let value = it.value.to_lowercase();
+        let has_further =
+            [" or ", " and "].iter().any(|word| value.split_once(word).is_some_and(|(_, rest)| rest.contains('=')));
+        has_further || it.claim.ends_with('!') || value.starts_with(['"', '\'', '='])
+    };
+    if parsed.iter().any(looks_like_more) {
+        return Err("conditions have only `=` and `and`, and no quotes; for `or`, give another --rule".to_owned());
+    }
     Ok(v1::SignInRule { role: role.into(), stacks, conditions: parsed })
 }
 
@@ -56,5 +65,15 @@ mod tests {
             assert_eq!((write(&rule).as_str(), rule.conditions.len()), (text, conditions));
         }
         assert!(["admin", "owner if a=b", "admin if everybody"].into_iter().all(|text| parse(text).is_err()));
+    }
+
+    #[test]
+    fn what_would_not_match_as_meant_is_refused() {
+        for conditions in
+            ["groups=dev or groups=ops", "groups=dev AND a=b", "groups=\"dev\"", "groups!=ops", "groups==dev"]
+        {
+            assert!(parse(&format!("viewer if {conditions}")).is_err(), "{conditions}");
+        }
+        assert!(parse("viewer: if groups=dev").is_err());
     }
 }

@@ -9,7 +9,7 @@ use warren_spec::Stack;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{request_id, session},
+    objects::{ingress, request_id, session},
     output::say,
 };
 
@@ -40,7 +40,7 @@ pub(super) struct EnableArguments {
     /// Its private key, in PEM.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Address or network that may connect; may be repeated [default: all]
+    /// Address or network that may connect; may be repeated. `all` lifts the limit [default: as before, or all]
     #[arg(long, value_name = "CIDR")]
     allow: Vec<String>,
 }
@@ -65,6 +65,17 @@ async fn enable(arguments: EnableArguments, client: &ClientArguments) -> Result<
     let EnableArguments { host, cert, key, allow } = arguments;
     // Also fails with earlier managers, which would ignore what makes the ingress the UI's.
     let settings = session::settings(client).await?;
+
+    let allow = match &allow[..] {
+        // Renewing a certificate must not open the UI to all.
+        [] => {
+            let known = ingress::list(&own_stack(client)?).await?.into_iter().filter_map(|ingress| ingress.spec);
+            known.filter(|spec| spec.ui_host().is_some()).flat_map(|spec| spec.allowed_clients).collect()
+        }
+        [only] if only == "all" => Vec::new(),
+        _ => allow,
+    };
+    let clients = if allow.is_empty() { "all addresses".to_owned() } else { allow.join(", ") };
 
     let read =
         |path: &Path| warren_input::read_pem(path).map_err(|source| Error::File { path: path.to_owned(), source });
@@ -98,7 +109,7 @@ async fn enable(arguments: EnableArguments, client: &ClientArguments) -> Result<
     let request = v1::ApplyRequest { stack: NAME.to_owned(), objects, request_id: request_id(), ..Default::default() };
     own_stack(client)?.stacks().await?.apply(request).await?;
 
-    say!("the web UI is at https://{host}/");
+    say!("the web UI is at https://{host}/, for {clients}");
     if is_issued {
         say!("its certificate is requested now; `warren ingress inspect {NAME}/{NAME}` shows when it is there");
     }

@@ -13,7 +13,7 @@ const MAX_PROVIDERS: usize = 16;
 
 /// The claims by which GitHub, GitLab, Forgejo and Buildkite name a repository, and those for a branch or its stand-in.
 const OF_REPOSITORY: [&str; 5] = ["repository", "repository_id", "project_path", "project_id", "pipeline_id"];
-const OF_BRANCH: [&str; 4] = ["ref", "ref_path", "build_branch", "environment"];
+const OF_BRANCH: [&str; 3] = ["ref_path", "build_branch", "environment"];
 
 /// Returns the settings with their defaults.
 pub(super) fn validated(
@@ -34,6 +34,10 @@ pub(super) fn validated(
     }
     if !is_for_people && !provider.cli_client_id.is_empty() {
         return Err(Invalid::new("cli_client_id", "is only for people"));
+    }
+    let same_name = state.identity_providers().find(|known| known.settings.name == provider.name);
+    if same_name.is_some_and(|known| known.settings.client_id.is_empty() == is_for_people) {
+        return Err(Invalid::new("name", "is that of a provider of the other kind: choose another"));
     }
     check_others(state, &provider)?;
 
@@ -90,7 +94,9 @@ fn check_rule(rule: &v1::SignInRule, is_for_people: bool) -> Result<(), String> 
 
     // Anybody can get a token from a public CI system, for any audience and with any name of a branch.
     let names = |claims: &[&str]| rule.conditions.iter().any(|condition| claims.contains(&condition.claim.as_str()));
-    let is_bound = names(&["sub"]) || (names(&OF_REPOSITORY) && names(&OF_BRANCH));
+    // GitLab's `ref` is a bare name, which a tag can have too.
+    let has_full_ref = rule.conditions.iter().any(|it| it.claim == "ref" && it.value.starts_with("refs/"));
+    let is_bound = names(&["sub"]) || (names(&OF_REPOSITORY) && (has_full_ref || names(&OF_BRANCH)));
     if is_for_people || is_bound {
         return Ok(());
     }
@@ -122,6 +128,7 @@ mod tests {
         for (fields, conditions, why) in [
             (json!({}), &bound[..1], "a repository and a branch"),
             (json!({}), &bound[1..], "a repository and a branch"),
+            (json!({}), &[("project_path", "acme/shop"), ("ref", "main")], "a repository and a branch"),
             (json!({}), &[("sub", "repo:acme/*")], "wildcard"),
             (json!({"audience": "", "clientId": "warren"}), &[], "needs conditions"),
             (json!({"issuer": "http://ci.example.com"}), &bound, "https://"),
