@@ -45,12 +45,13 @@ pub(crate) fn tests(purpose: Purpose, selection: &[&str]) -> Result<()> {
     both(build, || setup::tools(purpose)).map(drop)
 }
 
-/// Builds what the agent and the CLI embed. That waits for downloads and often keeps just one processor busy, so the
-/// ingress, which embeds nothing, is built beside it.
+/// Builds what the programs embed. The eBPF programs wait for downloads and often keep just one processor busy, so the
+/// ingress, which embeds only the pages, is built beside them.
 fn embedded(mut ingress: Command, pages: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     let with_protoc = || {
         setup::tools(Purpose::Build)?;
-        both(|| step("building the ingress", &mut ingress), pages)
+        pages()?;
+        step("building the ingress", &mut ingress)
     };
     both(with_protoc, build_ebpf::run).map(drop)
 }
