@@ -225,7 +225,12 @@ fn is_turned_away(answer: &Result<(), Status>, code: Code) -> bool {
 
 /// Methods for callers without a certificate, for all members, for nodes, and for managers. All others are for
 /// operators and root.
-const EVERYBODY: [&str; 2] = ["/warren.v1.Cluster/JoinCluster", "/grpc.health.v1.Health/Check"];
+const EVERYBODY: [&str; 4] = [
+    "/warren.v1.SignIn/BeginSignIn",
+    "/warren.v1.SignIn/CompleteSignIn",
+    "/warren.v1.Cluster/JoinCluster",
+    "/grpc.health.v1.Health/Check",
+];
 const MEMBERS: [&str; 6] = [
     "/warren.v1.Blobs/ReadBlob",
     "/grpc.health.v1.Health/Watch",

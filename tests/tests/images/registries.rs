@@ -1,6 +1,6 @@
 //! Which build runs when tags move and registries fail, and registries, images and archives as other tools make them.
 
-pub(super) mod gateway;
+pub(crate) mod gateway;
 
 use std::{
     fs,

@@ -8,6 +8,7 @@ use super::*;
 /// The methods that each role adds to those of the role before it, stated independently of the `.proto` files.
 const VIEWER: &str = "
     Check Watch ServerReflectionInfo JoinCluster RequestCertificate ConfirmAuthorities GetCaller
+    BeginSignIn CompleteSignIn CreateUiLink SignOut
     GetClusterInfo GetClusterHealth GetRevision GetNode ListNodes ListImages ListProblems ListIncidents GetIncident
     GetStack ListStacks ExportStack ListStackRevisions GetService ListServices GetRollout ListServiceRevisions
     ListBackups GetJob ListJobs GetContainer ListContainers WatchContainers GetSecretByName ListSecrets
@@ -22,6 +23,7 @@ const DEPLOYER: &str = "
     CreateTLSCertificate UpdateTLSCertificate RenewTLSCertificate DeleteTLSCertificate";
 const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens
+    ListSessions EndSessions PutIdentityProvider DeleteIdentityProvider GetSignInSettings
     UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
     CreateNotifier ListNotifiers TestNotifier DeleteNotifier EnableBackups DisableBackups CheckBackups
     DeleteIncident AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";

@@ -151,6 +151,8 @@ async fn no_response_to_a_viewer_contains_a_password() {
     let mut untested: BTreeSet<_> = of_viewers().collect();
     // It needs an outage of real containers, and has no field of a spec.
     untested.remove(path("GetIncident"));
+    // These concern only the caller's own sessions.
+    untested.retain(|path| !path.starts_with("/warren.v1.SignIn/"));
     for channel in [leader.dial(&viewer), follower.dial(&viewer)] {
         for (name, request, shown) in with_passwords.iter().chain(&others) {
             let text = read(&channel, path(*name), request, shown).await;

@@ -25,7 +25,9 @@ const OF_IMAGES: [&str; 4] = ["DeleteImage", "InspectImage", "PushBlob", "PutIma
 /// Methods that need an outage. The end-to-end tests `monitoring::incidents` have one.
 const OF_INCIDENTS: [&str; 2] = ["GetIncident", "ListIncidents"];
 /// Methods that concern no stack.
-const NEUTRAL: [&str; 8] = [
+const NEUTRAL: [&str; 10] = [
+    "CreateUiLink",
+    "SignOut",
     "CheckBlobs",
     "ConfirmAuthorities",
     "GetCaller",

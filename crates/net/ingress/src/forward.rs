@@ -405,7 +405,7 @@ impl Proxy {
         let (route, client, is_grpc) = (Arc::clone(&accepted.route), accepted.client, accepted.is_grpc);
         if let Some(ui) = &route.web_ui {
             // Boxed: otherwise it would enlarge the future of every request.
-            return Ok(Box::pin(ui.respond(request, accepted)).await);
+            return Ok(Box::pin(ui.respond(request, client, &accepted.authority)).await);
         }
         let is_sticky = route.policy.selection.balancing == v1::Balancing::Cookie;
         let session = || headers::sticky(request.headers()).find(|cookie| route.has_session(cookie));

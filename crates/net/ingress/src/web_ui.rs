@@ -16,7 +16,7 @@ use warren_ui::SharedGateway;
 
 use crate::{
     body::{Body, BodyError, Received, text},
-    outgoing::Accepted,
+    client::Client,
 };
 
 /// The longest body, in bytes, and how long it may take. Pages send small messages.
@@ -40,9 +40,14 @@ impl WebUi {
         kept.unwrap_or_else(|| Self { cluster: cluster.clone(), gateway: SharedGateway::new(cluster.clone()) })
     }
 
-    pub(crate) async fn respond(&self, request: &mut Request<Received>, accepted: &Accepted<'_>) -> Response<Body> {
+    pub(crate) async fn respond(
+        &self,
+        request: &mut Request<Received>,
+        client: &Client,
+        authority: &str,
+    ) -> Response<Body> {
         // While its certificate is awaited, a host may be served without TLS. This one never is.
-        if !accepted.client.is_tls {
+        if !client.is_tls {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the web UI needs HTTPS, and has no certificate yet");
         }
         let body = tokio::time::timeout(BODY_TIMEOUT, Limited::new(request.body_mut(), MAX_BODY).collect()).await;
@@ -52,8 +57,8 @@ impl WebUi {
         *own.method_mut() = request.method().clone();
         *own.uri_mut() = request.uri().clone();
         *own.headers_mut() = request.headers().clone();
-        let client = warren_connections::client(accepted.client.address());
-        let response = self.gateway.respond(client, &accepted.authority, own).await;
+        let client = warren_connections::client(client.address());
+        let response = self.gateway.respond(client, authority, own).await;
         response.map(|body| Exclusive(Mutex::new(body)).map_err(BodyError::from).boxed())
     }
 }

@@ -111,20 +111,20 @@ impl SharedGateway {
     }
 }
 
-type Gateway = State<Arc<SharedState>>;
+type Extracted = State<Arc<SharedState>>;
 
 async fn page(uri: Uri, request: HeaderMap) -> Response {
     Assets::Embedded.respond(uri.path(), &request).await
 }
 
-async fn begin(State(gateway): Gateway, Extension(visitor): Extension<Visitor>) -> Result<Response, Refusal> {
+async fn begin(State(gateway): Extracted, Extension(visitor): Extension<Visitor>) -> Result<Response, Refusal> {
     let request = v1::BeginSignInRequest { redirect_uri: visitor.redirect_uri() };
     let begun = gateway.newcomer(&visitor).await?.begin_sign_in(request).await?.into_inner();
     Ok(Json(begun).into_response())
 }
 
 async fn complete(
-    State(gateway): Gateway,
+    State(gateway): Extracted,
     Extension(visitor): Extension<Visitor>,
     Json(Returned { code, verifier, issuer }): Json<Returned>,
 ) -> Result<Response, Refusal> {
@@ -133,20 +133,20 @@ async fn complete(
 }
 
 async fn open_link(
-    State(gateway): Gateway,
+    State(gateway): Extracted,
     Extension(visitor): Extension<Visitor>,
     token: String,
 ) -> Result<Response, Refusal> {
     gateway.open(&visitor, Proof::LinkToken(token)).await
 }
 
-async fn sign_out(State(gateway): Gateway, request: HeaderMap) -> Result<Response, Refusal> {
+async fn sign_out(State(gateway): Extracted, request: HeaderMap) -> Result<Response, Refusal> {
     let channel = gateway.upstream(&request)?.connection().channel().await?;
     SignInClient::new(channel).sign_out(v1::SignOutRequest {}).await?;
     Ok((StatusCode::NO_CONTENT, set_cookie("", Duration::ZERO)).into_response())
 }
 
-async fn call(State(gateway): Gateway, request: Request) -> Result<Response, Refusal> {
+async fn call(State(gateway): Extracted, request: Request) -> Result<Response, Refusal> {
     // The manager ends the streams of a session.
     Ok(forward::respond(gateway.upstream(request.headers())?, None, request).await)
 }

@@ -64,9 +64,12 @@ fn method_options_decide_which_roles_may_call() {
         assert_eq!(callers.each_ref().map(|caller| may(caller, path)), allowed, "{path}");
         assert_eq!(is_local(path), local, "{path}");
     }
-    // Only one method needs no certificate.
+    // Only the methods with which one gets a certificate need none.
     let of_anyone = Method::ALL.iter().filter(|method| method.access == Access::Anyone);
-    assert_eq!(of_anyone.map(|method| method.path).collect::<Vec<_>>(), ["/warren.v1.Cluster/JoinCluster"]);
+    assert_eq!(
+        of_anyone.map(|method| method.path).collect::<Vec<_>>(),
+        ["/warren.v1.Cluster/JoinCluster", "/warren.v1.SignIn/BeginSignIn", "/warren.v1.SignIn/CompleteSignIn"]
+    );
 }
 
 #[tokio::test]
