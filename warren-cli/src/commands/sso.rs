@@ -25,7 +25,7 @@ pub(crate) enum Command {
     /// Let people, or the pipelines of a CI system, sign in with an OpenID Connect provider.
     ///
     /// Run it again, with all options, to change them; that ends the provider's sessions.
-    Enable(Box<EnableArguments>),
+    Enable(Box<ProviderArguments>),
     /// Remove a provider, and end its sessions.
     Disable {
         /// Name of the provider.
@@ -41,7 +41,7 @@ pub(crate) enum Command {
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("kind").required(true).args(["client_id", "audience"]))]
-pub(crate) struct EnableArguments {
+pub(crate) struct ProviderArguments {
     /// URL of the provider, which has /.well-known/openid-configuration.
     #[arg(long, value_name = "URL")]
     issuer: String,
@@ -101,8 +101,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     Ok(())
 }
 
-async fn enable(arguments: EnableArguments, client: &ClientArguments) -> Result<(), Error> {
-    let EnableArguments {
+async fn enable(arguments: ProviderArguments, client: &ClientArguments) -> Result<(), Error> {
+    let ProviderArguments {
         issuer,
         client_id,
         client_secret_file,

@@ -34,8 +34,8 @@ pub(crate) struct Survey {
     pub(super) udp_ports: BTreeSet<u16>,
     /// Each network with its link.
     pub(super) routes: Vec<(Ipv4Net, String)>,
-    pub(crate) manager: Daemon,
-    pub(crate) agent: Daemon,
+    pub(crate) manager: SurveyedDaemon,
+    pub(crate) agent: SurveyedDaemon,
     /// The addresses of the managers that it can connect to.
     pub(crate) reached_managers: Vec<String>,
     /// Whether `cluster init --ssh` has begun on it within the last day, and not logged anybody in yet.
@@ -46,7 +46,7 @@ pub(crate) struct Survey {
 
 /// The manager or the agent of a machine, installed or not.
 #[derive(Debug)]
-pub(crate) struct Daemon {
+pub(crate) struct SurveyedDaemon {
     pub(super) is_running: bool,
     /// From its file in /etc/warren, which may be put there ahead of the package.
     pub(super) settings: Settings,
@@ -110,7 +110,7 @@ impl Survey {
     }
 }
 
-impl Daemon {
+impl SurveyedDaemon {
     /// Returns the port of a setting that is an address.
     pub(super) fn port(&self, setting: &str, default: u16) -> u16 {
         self.settings.get(setting).and_then(|address| address.rsplit(':').next()?.parse().ok()).unwrap_or(default)
@@ -127,13 +127,13 @@ impl SurveyLines<'_> {
         self.all(name).next().unwrap_or_default().to_owned()
     }
 
-    fn daemon(&self, name: &str) -> Result<Daemon, String> {
+    fn daemon(&self, name: &str) -> Result<SurveyedDaemon, String> {
         let file = |kind: &str| self.all(&format!("{name}-{kind}")).collect::<Vec<_>>().join("\n");
         let path = format!("/etc/warren/{name}.toml");
         let settings = Settings::parse(file("settings").trim_start_matches('\u{feff}'), Path::new(&path));
         let identity =
             Some(file("certificate")).filter(|pem| !pem.is_empty()).map(|pem| Identity::of_certificate(&pem));
-        Ok(Daemon {
+        Ok(SurveyedDaemon {
             is_running: self.all("running").any(|running| running == name),
             settings: settings.map_err(|error| error.to_string())?,
             identity: identity.transpose().map_err(|error| format!("its {name} has a damaged identity: {error}"))?,

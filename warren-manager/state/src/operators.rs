@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use warren_proto::v1::SessionKind;
 
-use super::{
-    Grant, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_20, Session, State, Table, Voucher,
-    events::EventDraft,
-};
+use super::{Grant, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_20, State, Table, events::EventDraft};
 use crate::{clock::Timestamp, ids::OperatorId};
 
 /// A person or program that uses the cluster from another machine.
@@ -30,6 +28,26 @@ pub struct Operator {
     /// Set if it is a session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<Session>,
+}
+
+/// What makes an operator a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    /// What it is used by.
+    pub kind: SessionKind,
+    /// Who has vouched for it.
+    pub voucher: Voucher,
+}
+
+/// Who has vouched for a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Voucher {
+    /// The provider with this name.
+    Provider(String),
+    /// The operator or session whose link it is.
+    Operator(OperatorId),
+    /// Root at a manager's socket, with a link.
+    Root,
 }
 
 fn grant_before_roles() -> Grant {

@@ -12,33 +12,13 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, SessionKind};
 
-use super::{Ingress, Operator, Rejection, Sealed, State, events::EventDraft};
+use super::{Ingress, Operator, Rejection, Sealed, State, Voucher, events::EventDraft};
 use crate::{clock::Timestamp, ids::OperatorId};
 
 /// The most sessions of one name. A further one ends the oldest. Parallel pipelines of a branch share a name.
 const MAX_PER_NAME: usize = 64;
 /// The most sessions, and the most used tokens that have not expired.
 const MAX_SESSIONS: usize = 4096;
-
-/// What makes an operator a session.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Session {
-    /// What it is used by.
-    pub kind: SessionKind,
-    /// Who has vouched for it.
-    pub voucher: Voucher,
-}
-
-/// Who has vouched for a session.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Voucher {
-    /// The provider with this name.
-    Provider(String),
-    /// The operator or session whose link it is.
-    Operator(OperatorId),
-    /// Root at a manager's socket, with a link.
-    Root,
-}
 
 /// An OpenID Connect provider.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

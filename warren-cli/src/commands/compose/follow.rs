@@ -1,12 +1,12 @@
 //! `warren compose follow`: keeps a stack at the head of a Git branch (ADR 78).
 //!
-//! Each round reads the stack's *source* (the commit that it is at), fetches the branch, and decides on a [`Step`]. The
+//! Each round reads the stack's *source* (the commit that it is at), fetches the branch, and decides on a [`Course`]. The
 //! apply succeeds only if the source is still what was read. So a follower with an older commit overwrites no newer one, and
 //! none repeats a commit that has just been rolled back. A follower itself remembers nothing that matters.
 
 mod checkout;
+mod course;
 mod remote;
-mod step;
 
 use std::{env, path::PathBuf, time::Duration};
 
@@ -18,7 +18,7 @@ use warren_masking::{Mask, secrets_in_env};
 use warren_proto::v1::{self, PlanAction};
 use warren_spec::Stack;
 
-use self::{checkout::Checkout, remote::GitRemote, step::Step};
+use self::{checkout::Checkout, course::Course, remote::GitRemote};
 use super::{
     origin::{self, Effect, OriginArguments},
     pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
@@ -79,7 +79,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     }
 }
 
-struct Follower<'a> {
+struct BranchFollower<'a> {
     arguments: &'a Arguments,
     project: &'a ProjectArguments,
     client: ClientArguments,
@@ -101,7 +101,7 @@ enum Outcome {
 }
 
 /// Why a commit was not deployed.
-struct Setback {
+struct Obstacle {
     error: Error,
     /// Whether the same commit may succeed later: a pipeline may still be building its image, or Docker be starting.
     may_pass: bool,
@@ -117,7 +117,7 @@ pub(super) async fn run(
     let checkout = Checkout::new(remote, arguments.branch.clone(), project.relative_directory(), stack)?;
     let (client, retries_invalid) = (client.clone(), !arguments.once);
     let mut follower =
-        Follower { arguments, project, client, checkout, unrecorded: None, failed_fetches: 0, retries_invalid };
+        BranchFollower { arguments, project, client, checkout, unrecorded: None, failed_fetches: 0, retries_invalid };
     if arguments.once {
         return match follower.round().await? {
             Outcome::Deployed(_, client, plan) => waiting::planned(&client, &plan, arguments.wait).await,
@@ -177,7 +177,7 @@ fn failed(source: &v1::StackSource) -> Error {
     Error::Follow(format!("{commit} {}{next}", source.failure().unwrap_or_default()))
 }
 
-impl Follower<'_> {
+impl BranchFollower<'_> {
     async fn round(&mut self) -> Result<Outcome, Error> {
         let _turn = self.checkout.lock().await?;
         self.client.forget_schema();
@@ -192,19 +192,19 @@ impl Follower<'_> {
         let expected = existing.and_then(|listed| listed.source.clone());
         let known = expected.as_ref().or(self.unrecorded.as_ref());
         let retries = std::mem::take(&mut self.retries_invalid) && known.is_some_and(|known| known.rollback.is_empty());
-        let step = match Step::toward(&head, known) {
-            Step::Hold if retries => Step::Deploy,
-            _ if self.arguments.force => Step::Deploy,
-            step => step,
+        let course = match Course::toward(&head, known) {
+            Course::Hold if retries => Course::Deploy,
+            _ if self.arguments.force => Course::Deploy,
+            course => course,
         };
         let client = self.client.in_stack(stack.unwrap_or_default());
-        match (step, known) {
-            (Step::Hold, Some(known)) => return Err(failed(known)),
-            (Step::StandBy, Some(known)) => {
+        match (course, known) {
+            (Course::Hold, Some(known)) => return Err(failed(known)),
+            (Course::StandBy, Some(known)) => {
                 let at = up_to_date(&client.stack(), &head.commit.unwrap_or_default());
                 return Ok(Outcome::NothingToDo(client, format!("{at}, which {} has deployed", known.follower)));
             }
-            (Step::Refuse, Some(v1::StackSource { branch: Some(branch), .. })) => {
+            (Course::Refuse, Some(v1::StackSource { branch: Some(branch), .. })) => {
                 let why = format!("stack {} follows {branch}", client.stack());
                 return Err(Error::Follow(format!("{why}: use `-p NAME` for another stack, or --once --force")));
             }
@@ -213,19 +213,19 @@ impl Follower<'_> {
 
         let change = v1::SourceChange { expected, source: Some(head) };
         let attempt = match project {
-            Ok(project) => self.deploy(project, &change, step).await,
+            Ok(project) => self.deploy(project, &change, course).await,
             Err(error) => Err(error.into()),
         };
         match attempt {
-            Err(setback) if setback.is_about_commit(step) => {
-                let source = self.source_after(setback, &change);
+            Err(obstacle) if obstacle.is_about_commit(course) => {
+                let source = self.source_after(obstacle, &change);
                 match change.expected {
                     Some(expected) => record(&client, expected, &source).await?,
                     None => self.unrecorded = Some(source.clone()),
                 }
                 Err(failed(&source))
             }
-            outcome => outcome.map_err(|setback| setback.error),
+            outcome => outcome.map_err(|obstacle| obstacle.error),
         }
     }
 
@@ -279,7 +279,12 @@ impl Follower<'_> {
         named_stack(self.project, &self.client).or_else(by_name).or_else(by_branch)
     }
 
-    async fn deploy(&self, mut project: Project, change: &v1::SourceChange, step: Step) -> Result<Outcome, Setback> {
+    async fn deploy(
+        &self,
+        mut project: Project,
+        change: &v1::SourceChange,
+        course: Course,
+    ) -> Result<Outcome, Obstacle> {
         if self.client.schema().await? < SCHEMA {
             return Err(Error::Follow("cannot follow a branch until all managers run this version".to_owned()).into());
         }
@@ -288,9 +293,9 @@ impl Follower<'_> {
             return Err(Error::Usage(format!("project {} has no active service", project.name)).into());
         }
         let builder = &self.arguments.builder;
-        let images = match step {
+        let images = match course {
             // A build that is not reproducible would deploy one commit again and again.
-            Step::Repair => ImageOptions { builder, policy: BuildPolicy::Keep, pull: Some(PullOverride::Missing) },
+            Course::Repair => ImageOptions { builder, policy: BuildPolicy::Keep, pull: Some(PullOverride::Missing) },
             _ => ImageOptions { builder, policy: BuildPolicy::IfPossible, pull: None },
         };
         let mut pipeline = Pipeline::start(project, &self.client, images, SCOPE).await?;
@@ -301,15 +306,15 @@ impl Follower<'_> {
         let commit = change.source.as_ref().and_then(|source| source.commit.clone()).unwrap_or_default();
         let stack = pipeline.client.stack();
         let missing = pipeline.facts.images.values().map(|image| image.unavailable.clone()).find(|why| !why.is_empty());
-        if let (Step::Repair, Some(why)) = (step, &missing) {
+        if let (Course::Repair, Some(why)) = (course, &missing) {
             // Without what its images declare, the project would seem to have changed.
             return Err(Error::Follow(format!("cannot compare stack {stack} with {commit}: {why}")).into());
         }
         if pipeline.has_images() {
-            pipeline.builder().await.map_err(|error| Setback { error, may_pass: true })?;
+            pipeline.builder().await.map_err(|error| Obstacle { error, may_pass: true })?;
         }
 
-        match apply(&mut pipeline, &commit, change, step).await {
+        match apply(&mut pipeline, &commit, change, course).await {
             Ok(Some(plan)) => Ok(Outcome::Deployed(commit, pipeline.client, plan)),
             Ok(None) => Ok(Outcome::NothingToDo(pipeline.client, up_to_date(&stack, &commit))),
             // A build that has failed is never repeated.
@@ -317,7 +322,7 @@ impl Follower<'_> {
             Err(error) => {
                 // An admin may grant what is missing.
                 let is_denied = matches!(&error, Error::Refused(status) if status.code() == Code::PermissionDenied);
-                Err(Setback { error, may_pass: is_denied || missing.is_some() })
+                Err(Obstacle { error, may_pass: is_denied || missing.is_some() })
             }
         }
     }
@@ -335,10 +340,10 @@ impl Follower<'_> {
         }
     }
 
-    /// Returns the source that records a setback.
-    fn source_after(&self, setback: Setback, change: &v1::SourceChange) -> v1::StackSource {
-        let error = self.describe(&setback.error);
-        v1::StackSource { error, will_retry: setback.may_pass, ..change.source.clone().unwrap_or_default() }
+    /// Returns the source that records an obstacle.
+    fn source_after(&self, obstacle: Obstacle, change: &v1::SourceChange) -> v1::StackSource {
+        let error = self.describe(&obstacle.error);
+        v1::StackSource { error, will_retry: obstacle.may_pass, ..change.source.clone().unwrap_or_default() }
     }
 
     /// Words an error for viewers and notifiers. It may quote a variable.
@@ -357,15 +362,15 @@ async fn apply(
     pipeline: &mut Pipeline<'_>,
     commit: &v1::Commit,
     change: &v1::SourceChange,
-    step: Step,
+    course: Course,
 ) -> Result<Option<v1::Plan>, Error> {
     let send = async |pipeline: &Pipeline<'_>, request: &ProjectRequest, dry_run: bool| {
         // A job that has failed runs again for a new commit, and not in each round.
-        let start_ended = step == Step::Deploy;
+        let start_ended = course == Course::Deploy;
         let mut proto = v1::ApplyRequest { dry_run, start_ended, source: Some(change.clone()), ..request.to_proto() };
         // Only a new commit resolves tags, and not those that the leader follows: it knows which digests have failed.
         let is_followed = |name: &String| request.services().any(|it| it.name == *name && it.follow_image.is_some());
-        proto.resolve_images.retain(|name| step == Step::Deploy && !is_followed(name));
+        proto.resolve_images.retain(|name| course == Course::Deploy && !is_followed(name));
         let mut plan = pipeline.apply(request, proto).await?;
         // It is printed to a journal, or to the log of a pipeline.
         plan.objects.iter_mut().flat_map(|object| &mut object.changes).for_each(v1::FieldChange::hide_sensitive_values);
@@ -376,9 +381,9 @@ async fn apply(
     let request = ProjectRequest::new(pipeline.translate(), &pipeline.project, &pipeline.deployed, SCOPE)?;
     let expected = send(pipeline, &request, true).await?;
     let stack = pipeline.client.stack();
-    match step {
-        Step::Repair if !expected.objects.iter().any(is_change) => return Ok(None),
-        Step::Repair => say!("{}", printable(&format!("stack {stack} differs from {commit}; restoring it"))),
+    match course {
+        Course::Repair if !expected.objects.iter().any(is_change) => return Ok(None),
+        Course::Repair => say!("{}", printable(&format!("stack {stack} differs from {commit}; restoring it"))),
         _ => say!("{}", printable(&format!("deploying {commit} to stack {stack}"))),
     }
     pipeline.project.warnings.iter().for_each(|warning| output::warn(&warning.to_string()));
@@ -422,16 +427,16 @@ async fn record(client: &ClientArguments, known: v1::StackSource, source: &v1::S
     Ok(())
 }
 
-impl From<Error> for Setback {
+impl From<Error> for Obstacle {
     fn from(error: Error) -> Self {
         Self { error, may_pass: false }
     }
 }
 
-impl Setback {
+impl Obstacle {
     /// Whether it is recorded with the commit. Faults of the network, and another follower's turn, are only logged.
-    fn is_about_commit(&self, step: Step) -> bool {
-        if step == Step::Repair {
+    fn is_about_commit(&self, course: Course) -> bool {
+        if course == Course::Repair {
             // The commit has been deployed, so it is valid. Only a failed build is worth stopping for.
             return matches!(self.error, Error::Builder(_)) && !self.may_pass;
         }

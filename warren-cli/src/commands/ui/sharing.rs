@@ -22,7 +22,7 @@ pub(super) enum Command {
     ///
     /// People sign in with a link from `warren ui link`, or with single sign-on (`warren sso enable`). Run it again to change
     /// the settings.
-    Enable(EnableArguments),
+    Enable(SharingArguments),
     /// Stop serving the web UI to a team, and end its sessions.
     Disable,
     /// Print a link that opens the shared web UI with your role. It works once, within 10 minutes.
@@ -30,7 +30,7 @@ pub(super) enum Command {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct EnableArguments {
+pub(super) struct SharingArguments {
     /// Host name, which must lead to the nodes, like warren.example.com.
     #[arg(long, value_name = "NAME")]
     host: String,
@@ -61,8 +61,8 @@ fn own_stack(client: &ClientArguments) -> Result<ClientArguments, Error> {
     Ok(client.in_stack(NAME.parse::<Stack>().map_err(|invalid| Error::Usage(invalid.to_string()))?))
 }
 
-async fn enable(arguments: EnableArguments, client: &ClientArguments) -> Result<(), Error> {
-    let EnableArguments { host, cert, key, allow } = arguments;
+async fn enable(arguments: SharingArguments, client: &ClientArguments) -> Result<(), Error> {
+    let SharingArguments { host, cert, key, allow } = arguments;
     // Also fails with earlier managers, which would ignore what makes the ingress the UI's.
     let settings = session::settings(client).await?;
 

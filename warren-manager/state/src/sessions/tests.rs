@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    Change, Grant, OperatorRole, SCHEMA_20,
+    Change, Grant, OperatorRole, SCHEMA_20, Session,
     fixtures::{apply, founded},
 };
 

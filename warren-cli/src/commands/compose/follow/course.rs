@@ -4,7 +4,7 @@ use warren_proto::v1::StackSource;
 
 /// What a follower does in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum Course {
     /// The stack does not have the commit: build it and apply it.
     Deploy,
     /// This follower has deployed the commit: apply it again if the stack differs from it.
@@ -17,7 +17,7 @@ pub(super) enum Step {
     Refuse,
 }
 
-impl Step {
+impl Course {
     /// `known` is the stack's source. Any other commit counts as new, also an older one after a force-push.
     pub(super) fn toward(head: &StackSource, known: Option<&StackSource>) -> Self {
         let id = |source: &StackSource| source.commit.as_ref().map(|commit| commit.id.clone());
@@ -49,19 +49,19 @@ mod tests {
             from_value::<StackSource>(fields).expect("a source")
         };
         let head = source(json!({}));
-        assert_eq!(Step::toward(&head, None), Step::Deploy);
-        for (known, step) in [
-            (json!({}), Step::Repair),
-            (json!({"follower": "there"}), Step::StandBy),
-            (json!({"commit": {"id": "a"}, "follower": "there", "rollback": "it failed"}), Step::Deploy),
-            (json!({"error": "bad key"}), Step::Hold),
-            (json!({"rollback": "it failed"}), Step::Hold),
-            (json!({"error": "no image", "willRetry": true}), Step::Deploy),
-            (json!({"overridden": true}), Step::Deploy),
-            (json!({"overridden": true, "rollback": "by hand"}), Step::Hold),
-            (json!({"branch": {"name": "next"}, "commit": {"id": "a"}}), Step::Refuse),
+        assert_eq!(Course::toward(&head, None), Course::Deploy);
+        for (known, course) in [
+            (json!({}), Course::Repair),
+            (json!({"follower": "there"}), Course::StandBy),
+            (json!({"commit": {"id": "a"}, "follower": "there", "rollback": "it failed"}), Course::Deploy),
+            (json!({"error": "bad key"}), Course::Hold),
+            (json!({"rollback": "it failed"}), Course::Hold),
+            (json!({"error": "no image", "willRetry": true}), Course::Deploy),
+            (json!({"overridden": true}), Course::Deploy),
+            (json!({"overridden": true, "rollback": "by hand"}), Course::Hold),
+            (json!({"branch": {"name": "next"}, "commit": {"id": "a"}}), Course::Refuse),
         ] {
-            assert_eq!(Step::toward(&head, Some(&source(known.clone()))), step, "{known}");
+            assert_eq!(Course::toward(&head, Some(&source(known.clone()))), course, "{known}");
         }
     }
 }
