@@ -403,6 +403,17 @@ warren cluster recover --data-dir $DIRECTORY/copy --force
 
 /// The last commands.
 const REMOVALS: &str = r"
+warren compose follow https://git.example.com/shop.git?token=secret --once
+warren node add root@192.0.2.1 --role owner
+warren ui link
+warren ui enable --host '*.example.com' --cert $DIRECTORY/site.pem --key $DIRECTORY/site.key
+warren ui enable --host www.example.com --cert $DIRECTORY/site.pem --key $DIRECTORY/site.key
+warren ui disable
+warren sso enable --issuer http://id.example.com --client-id warren --rule 'admin if groups=ops'
+warren sso inspect
+warren sso disable
+warren session ls
+warren session rm nobody
 warren cluster rm 2
 warren node rm node-1 --force
 ";
