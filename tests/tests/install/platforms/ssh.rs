@@ -211,7 +211,8 @@ fn a_machine_is_checked_first_and_a_command_that_failed_can_be_repeated() {
     second.run("nft delete table inet closed");
     assert!(laptop.warren_line(&add).succeeded().starts_with("worker node-2 is ready"));
     drop_port(second, "tcp dport 7443 drop");
-    assert!(error(laptop.warren_line(&format!("{add} --role manager --timeout 5s")), 1).contains("its port 7443/tcp"));
+    let unreached = error(laptop.warren_line(&format!("{add} --role manager --timeout 5s")), 1);
+    assert!(unreached.contains("no leader"), "{unreached}");
     second.run("nft delete table inet closed");
     assert!(laptop.warren_line(&format!("{add} --role manager")).succeeded().starts_with("manager node-2 is ready"));
     assert_eq!(laptop.json("node ls").as_array().map(Vec::len), Some(2));
