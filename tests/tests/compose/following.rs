@@ -129,7 +129,9 @@ fn each_commit_is_tried_once_and_the_token_is_never_shown() {
     let revisions = team.revisions();
     team.wait_for_rounds();
     assert_eq!(team.revisions(), revisions, "it is not tried again");
-    assert!(team.once("").failed(1).contains(&format!("{broken} was undone")));
+    // With the follower's clone, it might have to wait for a round, and would say so.
+    let once = World::run(team.deployer("other").args(["compose", "follow", &team.git.ssh_url, "--once"]));
+    assert!(once.failed(1).contains(&format!("{broken} was undone")));
     wait_for_page("2");
 
     team.git.stop();
