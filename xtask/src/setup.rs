@@ -83,6 +83,7 @@ const CORE_TOOLS: &[Tool] = &[
     tool("pebble", "pebble", "issues certificates in tests"),
     tool("chromium-headless-shell", "chromium-headless-shell", "shows the web UI in tests"),
     tool("restic", "restic", "stores backups in tests"),
+    tool("ssh", "openssh-client", "connects restic and Git to their servers"),
     tool("pip3", "python3-pip", "fetches the tools that Debian lacks"),
 ];
 
@@ -115,7 +116,6 @@ const FEATURE_TOOLS: &[Tool] = &[
     tool("/usr/lib/python3/dist-packages/dbus/__init__.py", "python3-dbus", "is needed by firewalld"),
     tool("/usr/lib/python3/dist-packages/gi/__init__.py", "python3-gi", "is needed by firewalld"),
     tool("/usr/lib/python3/dist-packages/nftables/__init__.py", "python3-nftables", "is needed by firewalld"),
-    tool("ssh", "openssh-client", "connects restic and Git to their servers"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0", "libtss2-esys-3.0.2-0", "accesses the TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-rc.so.0", "libtss2-rc0", "decodes TPM return codes in tests"),
@@ -190,13 +190,14 @@ pub(crate) fn tools(purpose: Purpose) -> Result<()> {
     }
     if purpose >= Purpose::Core {
         unpack(&ROTEL)?;
+        conda::GITEA.program()?;
     }
     if purpose >= Purpose::Features {
         // Part of docker.io until Debian 12.
         install_missing(&[("docker", "docker-cli")])?;
         [GRPCIO, JSONNET].iter().try_for_each(unpack)?;
         install_helm()?;
-        for package in [conda::COMPOSE, conda::GITEA, conda::RCLONE, conda::RESTIC] {
+        for package in [conda::COMPOSE, conda::RCLONE, conda::RESTIC] {
             package.program()?;
         }
         install_kubernetes_validate()?;
@@ -218,7 +219,6 @@ pub(crate) fn tools(purpose: Purpose) -> Result<()> {
 /// Installs what the benchmarks compare Warren with.
 pub(crate) fn bench() -> Result<()> {
     install_packages(BENCH_TOOLS)?;
-    conda::GITEA.program()?;
     // Later releases of Debian do not have it.
     unpack_package("cadvisor", ("bullseye", "cadvisor"))
 }
