@@ -2,7 +2,6 @@
 
 use std::{
     net::SocketAddr,
-    ops::Range,
     pin::pin,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
@@ -37,17 +36,13 @@ use crate::{
     forwarded, headers,
     metrics::{Connection, Metrics},
     outgoing::{Accepted, Outgoing},
-    span, trace,
+    span, trace, waking,
 };
 
 /// Timeout for both sides to switch protocols.
 const SWITCH: Duration = Duration::from_secs(10);
 /// Maximum number of containers to which a request is sent, or a connection forwarded.
 pub(crate) const ATTEMPTS: usize = 3;
-/// Range of the random delay between checks for a free endpoint, for a request that waits, in milliseconds.
-const NEXT_TRY: Range<u64> = 10..100;
-/// Time within which the end of a container is in the configuration of all nodes.
-const END_IS_KNOWN: Duration = Duration::from_secs(2);
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Minimum interval between log messages about containers that do not respond.
 const QUIET: Duration = Duration::from_secs(10);
@@ -577,9 +572,9 @@ impl Proxy {
     /// Returns where a request goes on after the containers of a service that may sleep have refused it. The last one may
     /// just have ended: the next configuration then lets requests wait for another.
     async fn successor(&self, service: &str, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
-        let (port, end) = (tried.first()?.port(), Instant::now() + END_IS_KNOWN);
+        let (port, end) = (tried.first()?.port(), Instant::now() + waking::END_IS_KNOWN);
         while Instant::now() < end && self.config.get().refusal(service).is_none() {
-            tokio::time::sleep(Duration::from_millis(rand::random_range(NEXT_TRY))).await;
+            waking::pause().await;
             let untried = self.config.get().untried_endpoint(service, port, tried).cloned();
             if untried.is_some() {
                 return untried;
@@ -614,7 +609,7 @@ async fn reserve<'a>(
         if picked.is_some() || !route.has_endpoint() || Instant::now() >= end {
             return picked;
         }
-        tokio::time::sleep(Duration::from_millis(rand::random_range(NEXT_TRY))).await;
+        waking::pause().await;
     }
 }
 
