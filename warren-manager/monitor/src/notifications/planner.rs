@@ -141,8 +141,7 @@ impl NotificationPlanner {
             let lasted = self.note_sighting(&problem.id, uptime);
             let is_news = told.is_none_or(|told| note_incident(told, problem) || problem.severity() > told.severity);
 
-            let hold = if problem.severity() == Severity::Critical { CRITICAL_HOLD } else { HOLD };
-            if is_selected && is_news && lasted >= hold && ledger.open.len() < MAX_OPEN {
+            if is_selected && is_news && lasted >= hold(problem) && ledger.open.len() < MAX_OPEN {
                 let began = self.censor(news::beginning(problem, now));
                 // Its end repeats only the message.
                 let open = Notification { why: Vec::new(), next_step: String::new(), ..began.clone() };
@@ -240,6 +239,13 @@ impl NotificationPlanner {
         }
         failures
     }
+}
+
+/// Returns how long a problem must last before it is told. Failing requests may be critical some seconds before they are
+/// an incident; they wait for that, so that the message can link to it.
+fn hold(problem: &Problem) -> Duration {
+    let awaits_incident = ProblemKind::of(problem) == Some(ProblemKind::RequestsFailing) && problem.incident.is_empty();
+    if problem.severity() == Severity::Critical && !awaits_incident { CRITICAL_HOLD } else { HOLD }
 }
 
 /// Notes the incident of a problem that was told before it had one. Returns whether the problem is now of another incident:

@@ -55,6 +55,21 @@ fn the_next_leader_does_not_repeat_a_beginning_and_tells_the_end() {
 }
 
 #[test]
+fn failing_requests_wait_for_their_incident_but_not_for_long() {
+    let is_told_within = |seconds: u64, incident_from: u64| {
+        let failing = |second, _: &mut State| {
+            let incident = if second >= incident_from { "9g" } else { "" }.to_owned();
+            let kind = ProblemKind::RequestsFailing.name().into_owned();
+            vec![Problem { kind, incident, ..problem("", "web", Severity::Critical) }]
+        };
+        !messages(EVERYTHING, &mut Ledger::default(), seconds + 1, failing).is_empty()
+    };
+    assert!(is_told_within(4, 0));
+    assert!(!is_told_within(6, 8) && is_told_within(8, 8));
+    assert!(is_told_within(10, u64::MAX));
+}
+
+#[test]
 fn an_hour_of_flapping_gives_a_few_messages() {
     for period in [8, 40, 120, 400] {
         let sent = messages(EVERYTHING, &mut Ledger::default(), 5400, |second, _| {
