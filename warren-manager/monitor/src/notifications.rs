@@ -15,7 +15,7 @@ mod pacing;
 mod planner;
 
 pub use self::{
-    format::{HttpPayload, payload, payload_with_links},
+    format::{HttpPayload, payload},
     pacing::Pacing,
     planner::NotificationPlanner,
 };

@@ -13,7 +13,7 @@ use std::{
 
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use warren_manager_monitor::notifications::payload_with_links;
+use warren_manager_monitor::notifications::payload;
 use warren_proto::v1;
 use warren_watchdog::vital;
 
@@ -136,7 +136,7 @@ impl Notifications {
         let payload = {
             let state = self.store.view();
             let cluster = state.cluster().map_or("", |cluster| &cluster.id);
-            payload_with_links(notifier.kind, cluster, state.ui_host(), batch, omitted)
+            payload(notifier.kind, cluster, state.ui_host(), batch, omitted)
         };
         let at = self.store.now();
         let outcome = receiver::send(notifier, &self.vault, payload, at).await;

@@ -27,15 +27,9 @@ pub struct HttpPayload {
     pub body: String,
 }
 
-/// Like [`payload_with_links`], for a cluster without a shared web UI.
-#[must_use]
-pub fn payload(kind: NotifierType, cluster: &str, batch: &[Notification], omitted: usize) -> Option<HttpPayload> {
-    payload_with_links(kind, cluster, None, batch, omitted)
-}
-
 /// Words a batch, beside which `omitted` notifications were lost. Returns `None` for a heartbeat, which has no content.
 #[must_use]
-pub fn payload_with_links(
+pub fn payload(
     kind: NotifierType,
     cluster: &str,
     ui_host: Option<&str>,
@@ -43,8 +37,9 @@ pub fn payload_with_links(
     omitted: usize,
 ) -> Option<HttpPayload> {
     let link = |news: &Notification| ui_host.map(|host| format!("https://{host}{}", page_of(news)));
+    let listed = listed(batch);
     // A chat gets one link: that of the first paragraph.
-    let first_link = || listed(batch).first().and_then(|news| link(news));
+    let first_link = listed.first().and_then(|news| link(news));
     let as_json =
         |body: Value| HttpPayload { headers: vec![("Content-Type", "application/json")], body: body.to_string() };
     Some(match kind {
@@ -54,10 +49,10 @@ pub fn payload_with_links(
             as_json(json!({"version": 1, "cluster": cluster, "notifications": notifications, "omitted": omitted}))
         }
         NotifierType::Slack => {
-            let text = text(batch, omitted, for_slack);
+            let text = text(&listed, omitted, for_slack);
             let section = json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
             let as_block = |url| json!({"type": "context", "elements": [{"type": "mrkdwn", "text": format!("<{url}|Open in Warren>")}]});
-            let blocks = Vec::from_iter([section].into_iter().chain(first_link().map(as_block)));
+            let blocks = Vec::from_iter([section].into_iter().chain(first_link.map(as_block)));
             as_json(
                 json!({"text": text, "blocks": blocks, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}),
             )
@@ -66,8 +61,8 @@ pub fn payload_with_links(
             let priority =
                 if batch.iter().any(|news| urgency(news) == Severity::Critical) { "high" } else { "default" };
             let headers = vec![("Content-Type", "text/plain; charset=utf-8"), ("Priority", priority)];
-            let last_line = first_link().map(|url| format!("\n{url}")).unwrap_or_default();
-            HttpPayload { headers, body: text(batch, omitted, str::to_owned) + &last_line }
+            let last_line = first_link.map(|url| format!("\n{url}")).unwrap_or_default();
+            HttpPayload { headers, body: text(&listed, omitted, str::to_owned) + &last_line }
         }
     })
 }
@@ -111,8 +106,7 @@ fn listed(batch: &[Notification]) -> Vec<&Notification> {
 }
 
 /// Lists the worst notifications that fit, and counts the others.
-fn text(batch: &[Notification], omitted: usize, escape: impl Fn(&str) -> String) -> String {
-    let sorted = listed(batch);
+fn text(sorted: &[&Notification], omitted: usize, escape: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
     let mut rest = omitted + sorted.len();
     for news in sorted {
@@ -160,7 +154,7 @@ mod tests {
     #[test]
     fn users_text_stays_text() {
         let batch = [saying("<!channel> @all\r\nCRITICAL: x")];
-        let body = |kind| payload(kind, "", &batch, 0).expect("a payload").body;
+        let body = |kind| payload(kind, "", None, &batch, 0).expect("a payload").body;
         assert_eq!(body(NotifierType::Ntfy), "WARNING: <!channel> @all  CRITICAL: x");
         let slack: Value = serde_json::from_str(&body(NotifierType::Slack)).expect("JSON");
         assert_eq!(slack["text"], "WARNING: &lt;!channel&gt; @\u{200b}all  CRITICAL: x");
@@ -172,7 +166,7 @@ mod tests {
         let of_shop = Notification { stack: "shop".parse().ok(), ..saying("slow") };
         let batch =
             [of_shop.clone(), Notification { severity: Severity::Critical, incident: "9g".to_owned(), ..of_shop }];
-        let body = |kind| payload_with_links(kind, "", Some("ui.example"), &batch, 0).expect("a payload").body;
+        let body = |kind| payload(kind, "", Some("ui.example"), &batch, 0).expect("a payload").body;
         assert!(body(NotifierType::Ntfy).ends_with("\nhttps://ui.example/incidents/9g?stack=shop"));
         assert!(body(NotifierType::Slack).contains("<https://ui.example/incidents/9g?stack=shop|"));
         assert!(body(NotifierType::Webhook).contains(r#""link":"https://ui.example/stacks/shop""#));
@@ -182,7 +176,7 @@ mod tests {
     fn a_long_batch_has_the_worst_first_and_counts_the_rest() {
         let mut batch = vec![saying(&"ü&".repeat(180)); 99];
         batch.push(Notification { severity: Severity::Critical, ..saying("down") });
-        let text = text(&batch, 900, for_slack);
+        let text = text(&listed(&batch), 900, for_slack);
         assert!(text.len() <= MAX_TEXT && text.starts_with("CRITICAL: down\n"), "{text}");
         assert!(text.ends_with("\nand 997 more: run `warren problems`"), "{text}");
     }
