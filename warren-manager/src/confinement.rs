@@ -35,26 +35,31 @@ pub(crate) fn current() -> Option<Grant> {
 
 /// Checks that the current task's caller may make these changes.
 pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
-    let ui_stack = state.ui_ingress().map(|ingress| &ingress.stack);
+    let ui_stack = || state.ui_ingress().map(|ingress| &ingress.stack);
     let changes_ui = |change: &Change| match change {
         Change::PutIngress { ingress, .. } => ingress.spec.ui_host().is_some(),
-        Change::Stack(stack, _) => Some(stack) == ui_stack,
+        Change::Stack(stack, _) => Some(stack) == ui_stack(),
         _ => false,
     };
     if Caller::is_current_a_page() && changes.iter().any(changes_ui) {
         return Err(Denial::new("the web UI cannot change its own stack: use the command line"));
     }
-    let Some(mut grant) = current() else { return Ok(()) };
+    let Some(grant) = current() else { return Ok(()) };
     let review = |grant: &Grant| {
         let mut review = Review { grant, state, protected: BTreeMap::new() };
         changes.iter().try_for_each(|change| review.change(change))
     };
-    review(&grant)?;
+
     // Who could replace the UI's ingress, or mount its certificate, could take the sessions of admins.
-    if ui_stack.is_some_and(|stack| grant.stacks.remove(stack)) && review(&grant).is_err() {
-        return Err(Denial::needs_admin("change the stack of the web UI".to_owned()));
+    let mut without_ui = grant.clone();
+    if let Some(stack) = ui_stack() {
+        without_ui.stacks.remove(stack);
     }
-    Ok(())
+    review(&without_ui).or_else(|_| {
+        // Any other reason is told first, in terms of the caller's whole grant.
+        review(&grant)?;
+        Err(Denial::needs_admin("change the stack of the web UI".to_owned()))
+    })
 }
 
 /// Returns what is protected from the current task's caller in a stack: nothing, for an admin.
