@@ -1,6 +1,7 @@
 //! Validation of an ingress's spec.
 
 mod monitoring;
+mod web_ui;
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -253,26 +254,6 @@ fn respond(field: impl Fn(&str) -> String, path: &mut v1::IngressPath) -> Result
         return invalid(field("respond.body"), format!("is not allowed with status {}", response.status));
     }
     content_type(field("respond.content_type"), &mut response.content_type, "text/plain; charset=utf-8")
-}
-
-/// Checks that the web UI has a host to itself, and only HTTPS. Scripts from another path could read its sessions.
-fn web_ui(spec: &v1::IngressSpec) -> Result<(), Invalid> {
-    let Some(host) = spec.ui_host() else { return Ok(()) };
-    let path_type = v1::PathType::Prefix.into();
-    let whole = v1::IngressPath { path: "/".to_owned(), path_type, web_ui: true, ..Default::default() };
-    if !matches!(&spec.rules[..], [only] if only.paths == [whole]) {
-        return invalid("spec.rules", "must be one host with one path, which has nothing but webUi");
-    }
-    if host.is_empty() || host.starts_with('*') {
-        return invalid("spec.rules[0].host", "must be one host name for the web UI, like warren.example.com");
-    }
-    if spec.tls.as_ref().is_none_or(|tls| tls.allow_http || tls.passthrough) {
-        return invalid("spec.tls", "is needed for the web UI, without allowHttp and passthrough");
-    }
-    if spec.cors.is_some() {
-        return invalid("spec.cors", "is not allowed for the web UI");
-    }
-    Ok(())
 }
 
 /// Checks that no redirect leads to a URL that the same path redirects again. Longer loops are not detected, nor those
@@ -788,7 +769,7 @@ pub(crate) fn ingress_spec(spec: Option<v1::IngressSpec>) -> Result<v1::IngressS
         faults.take(invalid("spec.error_pages", why))
     }
     faults.take(tls(&mut spec));
-    faults.take(web_ui(&spec));
+    faults.take(web_ui::check(&spec));
     if spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         passthrough(&spec, &mut faults);
     }
