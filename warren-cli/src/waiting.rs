@@ -106,18 +106,25 @@ pub(crate) async fn ready(
 
 /// With `--wait`, waits for the services and jobs of a plan that has been carried out.
 pub(crate) async fn planned(client: &ClientArguments, plan: &v1::Plan, wait: WaitArguments) -> Result<(), Error> {
-    /// Number of services that are fetched at a time.
-    const CONCURRENCY: usize = 16;
     if !wait.wait {
         return Ok(());
     }
     let objects = plan.objects.iter().filter(|it| matches!(it.kind(), ObjectKind::Service | ObjectKind::Job));
     let objects = objects.filter(|it| !matches!(it.action(), PlanAction::Delete | PlanAction::Keep));
-    let fetches = futures::stream::iter(objects.map(|object| service::get(client, &object.id)));
-    let mut services: Vec<_> = fetches.buffered(CONCURRENCY).try_collect().await?;
+    let mut services = fetch(client, objects.map(|object| object.id.as_str())).await?;
     // The change that is waited for is the plan, even if it has left a service as it was.
     services.iter_mut().for_each(|service| service.updated_at = plan.planned_at);
     ready(client, services, wait).await
+}
+
+/// Returns the services and jobs with these ids.
+pub(crate) async fn fetch(
+    client: &ClientArguments,
+    ids: impl Iterator<Item = &str>,
+) -> Result<Vec<v1::Service>, Error> {
+    /// Number of services that are fetched at a time.
+    const CONCURRENCY: usize = 16;
+    futures::stream::iter(ids.map(|id| service::get(client, id))).buffered(CONCURRENCY).try_collect().await
 }
 
 pub(crate) async fn ended(

@@ -155,9 +155,7 @@ async fn wait_for_stack(client: &ClientArguments, wait: WaitArguments) -> Result
         return Ok(());
     }
     let mut services = service::list(client).await?;
-    for job in job::list(client).await? {
-        services.push(service::get(client, &job.id).await?);
-    }
+    services.extend(waiting::fetch(client, job::list(client).await?.iter().map(|job| job.id.as_str())).await?);
     waiting::ready(client, services, wait).await
 }
 
@@ -173,7 +171,11 @@ fn up_to_date(stack: &Stack, commit: &v1::Commit) -> String {
 /// Returns the error for a source whose commit has failed.
 fn failed(source: &v1::StackSource) -> Error {
     let commit = source.commit.clone().unwrap_or_default();
-    let next = if source.will_retry { "" } else { "; it is not tried again, except with --once --force" };
+    let next = match (source.will_retry, source.rollback.is_empty()) {
+        (true, _) => "",
+        (false, true) => "; it is not tried again, except with --once --force or after a restart",
+        (false, false) => "; it is not tried again, except with --once --force",
+    };
     Error::Follow(format!("{commit} {}{next}", source.failure().unwrap_or_default()))
 }
 
@@ -220,6 +222,8 @@ impl BranchFollower<'_> {
             Err(obstacle) if obstacle.is_about_commit(course) => {
                 let source = self.source_after(obstacle, &change);
                 match change.expected {
+                    // Followers that retry one commit would otherwise take turns at writing their errors.
+                    Some(known) if is_retried_by_another(&known, &source) => {}
                     Some(expected) => record(&client, expected, &source).await?,
                     None => self.unrecorded = Some(source.clone()),
                 }
@@ -411,12 +415,12 @@ fn is_change(object: &v1::PlannedObject) -> bool {
     matches!(object.action(), PlanAction::Create | PlanAction::Update | PlanAction::Delete)
 }
 
+fn is_retried_by_another(known: &v1::StackSource, own: &v1::StackSource) -> bool {
+    known.will_retry && own.will_retry && known.commit == own.commit && known.follower != own.follower
+}
+
 /// Records what makes a problem of a stack: a commit that cannot be deployed, or a branch that cannot be fetched.
 async fn record(client: &ClientArguments, known: v1::StackSource, source: &v1::StackSource) -> Result<(), Error> {
-    // Followers that retry one commit would otherwise take turns at writing their errors.
-    if known.will_retry && source.will_retry && known.commit == source.commit && known.follower != source.follower {
-        return Ok(());
-    }
     let source = Some(v1::SourceChange { expected: Some(known), source: Some(source.clone()) });
     let stack = client.stack().to_proto();
     client
