@@ -252,3 +252,20 @@ impl IntoResponse for Refusal {
         (self.0, self.1).into_response()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_knows_no_manager_yet_signs_nobody_out() {
+        let status = async |authorities: &str| {
+            let cluster = v1::ManagerAccess { authorities: authorities.to_owned(), ..Default::default() };
+            let call = http::Request::post("/warren.v1.Operators/GetCaller").header(header::ORIGIN, "https://ui.test");
+            let call = call.body(Bytes::new()).expect("a request");
+            SharedGateway::new(cluster).respond([192, 0, 2, 1].into(), "ui.test", call).await.status()
+        };
+        assert_eq!(status("").await, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(status("some").await, StatusCode::UNAUTHORIZED);
+    }
+}

@@ -79,3 +79,21 @@ fn one_name_has_a_bounded_number_of_sessions() {
     apply(&mut state, (0..2 * MAX_PER_NAME).map(|number| open(&number.to_string(), by_provider(), None)));
     assert_eq!(state.sessions().count(), MAX_PER_NAME);
 }
+
+#[test]
+fn a_link_does_not_outlive_its_provider_by_displacing_its_own_session() {
+    let mut state = with_provider();
+    apply(&mut state, (0..MAX_PER_NAME).map(|number| open(&format!("{number:02}"), by_provider(), None)));
+    apply(&mut state, [open("link", Voucher::Operator("00".into()), None)]);
+    assert!(ids(&state).contains(&"link"));
+
+    apply(&mut state, [put_provider("b")]);
+    assert_eq!(ids(&state), [""; 0]);
+}
+
+#[test]
+fn providers_are_revoked_with_the_operators() {
+    let mut state = with_provider();
+    state.revoke_tokens_and_operators();
+    assert_eq!(state.identity_providers().count(), 0);
+}
