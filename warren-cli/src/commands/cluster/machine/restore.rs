@@ -72,6 +72,7 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
         "next, start this manager. Never start the previous managers again. Containers created since the backup will be removed"
     );
     say!("the cluster does not know of migrations that ran since the backup: deploying their version runs them again");
+    say!("earlier join tokens, operators and providers of single sign-on are gone: create them again");
     if file.is_none() {
         say!(
             "then join the other machines (`warren cluster token create`), and bring back the volumes: `warren backup restore --wait`"
