@@ -293,7 +293,8 @@ impl RecentCauses {
         let mut must_be_written = false;
         if recorded.chain.last() == candidate.chain.last() {
             if self.is_about_worst(recorded, &candidate, is_settling) {
-                must_be_written = recorded.kind != candidate.kind;
+                // A bad release begins at one replica, which must not keep the blame.
+                must_be_written = recorded.kind != candidate.kind || recorded.replica != candidate.replica;
                 replace_keeping_details(recorded, candidate, is_settling);
             }
         } else if self.all_blame(&candidate) {

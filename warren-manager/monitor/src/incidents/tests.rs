@@ -148,6 +148,15 @@ fn an_incident_keeps_the_cause_of_its_worst_time() {
 }
 
 #[test]
+fn an_open_incident_blames_no_replica_once_all_fail() {
+    let mut leader = Leader::new();
+    leader.details.replica = "web-1 on n3".to_owned();
+    leader.see(30, &["web"]).details.replica.clear();
+    let incident = leader.see(12, &["web"]).state.open_incidents().next().unwrap();
+    assert_eq!(incident.parts[0].cause.as_ref().unwrap().replica, "");
+}
+
+#[test]
 fn faults_that_follow_each_other_closely_are_one_incident_each() {
     let mut leader = Leader::new();
     leader.see(30, &["front api db"]).see(10, &[]).see(30, &["front api cache"]).see(10, &[]);
