@@ -29,7 +29,7 @@ scenario("the shared web UI", () => {
     excuse(/status of 40[34]|request to http:/);
   });
 
-  test("a viewer gets a link too, and a limit on addresses stays until it is lifted", async () => {
+  test("a viewer gets a link too, and the certificate and a limit on addresses stay until they are changed", async () => {
     const viewer = await phone((await warren("ui link", await logIn("vera", "--role viewer"))).trim());
     await shows(viewer.getByRole("main"), "Services working");
     await viewer.context().close();
@@ -37,7 +37,8 @@ scenario("the shared web UI", () => {
     const enable = `ui enable --host ${HOST} --cert ${CERTIFICATE} --key ${KEY}`;
     await warren(`${enable} --allow ${cluster.router}/32`);
     assert((await warren(enable)).includes(`for ${cluster.router}/32`));
-    assert.match(await warren(`${enable} --allow all`), /for all addresses/);
+    assert.match(await warren(`ui enable --host ${HOST} --allow all`), /for all addresses\nit keeps its certificate/);
+    assert.doesNotMatch(await warren("ingress inspect warren-ui/warren-ui --format json"), /"autoIssue": *true/);
   });
 
   test("the managers allow an admin's session only what a page may do, also without the gateway", async () => {

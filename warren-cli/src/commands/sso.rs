@@ -137,6 +137,9 @@ async fn enable(arguments: ProviderArguments, client: &ClientArguments) -> Resul
     let settings = session::settings(client).await?;
     client.sign_in().await?.put_identity_provider(request.clone()).await.map_err(session::refused)?;
     say!("provider {} enabled", printable(&name));
+    if settings.providers.iter().any(|known| known.name == name) {
+        say!("if its settings have changed, its sessions have ended");
+    }
     output::fields(&usage(&request.provider.unwrap_or_default(), &settings));
     say!("only a sign-in can test its client and its rules: try one now");
     Ok(())

@@ -23,7 +23,7 @@ pub(super) enum Command {
     /// People sign in with a link from `warren ui link`, or with single sign-on (`warren sso enable`). Run it again to change
     /// the settings.
     Enable(SharingArguments),
-    /// Stop serving the web UI to a team, and end its sessions.
+    /// Stop serving the web UI to a team, forget its settings, and end its sessions.
     Disable,
     /// Print a link that opens the shared web UI with your role. It works once, within 10 minutes.
     Link,
@@ -34,7 +34,7 @@ pub(super) struct SharingArguments {
     /// Host name, which must lead to the nodes, like warren.example.com.
     #[arg(long, value_name = "NAME")]
     host: String,
-    /// Certificate with its chain, in PEM [default: one from the ACME server]
+    /// Certificate with its chain, in PEM [default: as before, or one from the ACME server]
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
     /// Its private key, in PEM.
@@ -66,12 +66,12 @@ async fn enable(arguments: SharingArguments, client: &ClientArguments) -> Result
     // Also fails with earlier managers, which would ignore what makes the ingress the UI's.
     let settings = session::settings(client).await?;
 
+    let mut known = ingress::list(&own_stack(client)?).await?.into_iter().filter_map(|ingress| ingress.spec);
+    let known = known.find(|spec| spec.ui_host().is_some()).unwrap_or_default();
+
     let allow = match &allow[..] {
         // Renewing a certificate must not open the UI to all.
-        [] => {
-            let known = ingress::list(&own_stack(client)?).await?.into_iter().filter_map(|ingress| ingress.spec);
-            known.filter(|spec| spec.ui_host().is_some()).flat_map(|spec| spec.allowed_clients).collect()
-        }
+        [] => known.allowed_clients,
         [only] if only == "all" => Vec::new(),
         _ => allow,
     };
@@ -91,9 +91,10 @@ async fn enable(arguments: SharingArguments, client: &ClientArguments) -> Result
             }));
             v1::IngressTls { secret_name: NAME.to_owned(), ..Default::default() }
         }
-        None => v1::IngressTls { auto_issue: true, ..Default::default() },
+        // A host with a certificate of its own may be one that no public CA should hear of.
+        None => known.tls.unwrap_or(v1::IngressTls { auto_issue: true, ..Default::default() }),
     };
-    let is_issued = tls.auto_issue;
+    let (is_issued, is_uploaded) = (tls.auto_issue, !objects.is_empty());
     let rule =
         v1::IngressRule { host: host.clone(), paths: vec![v1::IngressPath { web_ui: true, ..Default::default() }] };
     let (name, rules) = (NAME.to_owned(), vec![rule]);
@@ -112,9 +113,13 @@ async fn enable(arguments: SharingArguments, client: &ClientArguments) -> Result
     say!("the web UI is at https://{host}/, for {clients}");
     if is_issued {
         say!("its certificate is requested now; `warren ingress inspect {NAME}/{NAME}` shows when it is there");
+    } else if !is_uploaded {
+        say!("it keeps its certificate; for one from the ACME server, run `warren ui disable` first");
     }
     if settings.providers.iter().all(|provider| provider.client_id.is_empty()) {
         say!("to sign in, run `warren ui link`, or set up `warren sso enable`");
+    } else if settings.ui_host != host {
+        say!("for single sign-on, register the redirect URI https://{host}/signed-in with the provider");
     }
     Ok(())
 }
