@@ -114,7 +114,7 @@ impl Machine {
         let port = free_port();
         let arguments = arguments.replace("PORT", &port.to_string());
         // In the machine's cgroup, so that it ends with it.
-        let cgroup = "$(findmnt --raw --noheadings --first-only --types cgroup2 --output TARGET)$CGROUP/init";
+        let cgroup = "$(findmnt --raw --noheadings --first-only --types cgroup2 --output TARGET)$CGROUP/$NAME";
         self.run(&format!("echo $$ >{cgroup}/cgroup.procs; kubectl {arguments} >/dev/null 2>&1 &"));
         self.retry(&format!("curl 127.0.0.1:{port}"));
         port
