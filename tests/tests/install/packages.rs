@@ -138,7 +138,9 @@ fn a_package_is_installed_upgraded_and_purged_without_a_trace() {
     let unpacked = world.path("newer");
     let newer = newer_package(&package, &unpacked);
     let crates = audited_crates(&world, &unpacked.join("usr/bin/warren-agent"));
-    assert_eq!(crates.len(), bom["components"].as_array().expect("a list").len() + 1);
+    let is_crate = |component: &&Value| component["purl"].as_str().is_some_and(|purl| purl.starts_with("pkg:cargo/"));
+    assert_eq!(crates.len(), bom["components"].as_array().expect("a list").iter().filter(is_crate).count() + 1);
+    assert!(has("preact"), "the agent has the ingress, and that has the pages");
     let root = crates.iter().find(|it| it["root"] == true).expect("the program itself");
     assert!(root["name"] == "warren-agent" && root["source"] == "local", "{root}");
     let direct = root["dependencies"].as_array().expect("a list").iter();
