@@ -24,7 +24,7 @@ state() {
     warren service inspect web --format yaml
     warren service ps --all web --format json | grep '"id"'
     warren secret ls --format json
-    cat /etc/warren/*
+    find /etc/warren -type f -exec cat {} +
 }
 has_same_state() { state >/mnt/after && cmp /mnt/before /mnt/after; }
 # The program that a service runs. After the name of a replaced one, Linux adds "(deleted)".
