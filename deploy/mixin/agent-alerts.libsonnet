@@ -49,10 +49,12 @@
           ),
           alert(
             'WarrenContainersStopped', 'warning', null,
-            // A rollout stops each container once, and a scale-down starts none.
-            '%(stops)s >= 5\nand %(starts)s >= 5\nand %(stops)s >= 3 * %(running)s' % {
+            // A rollout stops each container once, and a scale-down starts none. Many rollouts start as many pods.
+            '%(stops)s >= 5\nand %(starts)s >= 5\nand %(stops)s >= 3 * %(running)s\nunless 2 * %(pods)s >= max by (namespace, workload) (%(each)s)' % {
               stops: containers('warren_container_stop_duration_seconds_count'),
               starts: containers('warren_container_start_duration_seconds_count'),
+              pods: agents('15m').increase('warren_container_start_duration_seconds_count', 'namespace, workload', ', container="pause"'),
+              each: containers('warren_container_start_duration_seconds_count', by=', container'),
               running: 'sum by (namespace, workload) (max_over_time(warren_workload_containers{%s, container!="pause"}[15m]))' % c.measuredSelector,
             },
             'Containers are stopped and started again and again',

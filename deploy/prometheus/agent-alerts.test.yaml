@@ -129,6 +129,12 @@ tests:
       - {series: 'warren_container_stop_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="rolled"}', values: '0+2x5'}
       - {series: 'warren_container_start_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="rolled"}', values: '0+2x5'}
       - {series: 'warren_workload_containers{job="warren-agent", instance="a", node="a", workload="rolled"}', values: '10x5'}
+      # One replica, deployed ten times.
+      - {series: 'warren_container_stop_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="often"}', values: '0+2x5'}
+      - {series: 'warren_container_start_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="often"}', values: '0+2x5'}
+      - {series: 'warren_container_start_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="often", container="pause"}', values: '0+2x5'}
+      - {series: 'warren_container_start_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="probed", container="pause"}', values: '0 1x4'}
+      - {series: 'warren_workload_containers{job="warren-agent", instance="a", node="a", workload="often"}', values: '1x5'}
       - {series: 'warren_container_stop_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="shrunk"}', values: '0+2x5'}
       - {series: 'warren_workload_containers{job="warren-agent", instance="a", node="a", workload="shrunk"}', values: '1x5'}
     promql_expr_test:

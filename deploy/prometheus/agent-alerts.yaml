@@ -103,6 +103,17 @@ groups:
           and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_stop_duration_seconds_count{job!="warren-manager", container!="pause"}[15m]) > 0
         or increase(warren_container_stop_duration_seconds_count{job!="warren-manager", container!="pause"}[15m])
       ) >= 3 * sum by (namespace, workload) (max_over_time(warren_workload_containers{job!="warren-manager", container!="pause"}[15m]))
+      unless 2 * sum by (namespace, workload) (
+        warren_container_start_duration_seconds_count{job!="warren-manager", container="pause"}
+          unless warren_container_start_duration_seconds_count{job!="warren-manager", container="pause"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_start_duration_seconds_count{job!="warren-manager", container="pause"}[15m]) > 0
+        or increase(warren_container_start_duration_seconds_count{job!="warren-manager", container="pause"}[15m])
+      ) >= max by (namespace, workload) (sum by (namespace, workload, container) (
+        warren_container_start_duration_seconds_count{job!="warren-manager", container!="pause"}
+          unless warren_container_start_duration_seconds_count{job!="warren-manager", container!="pause"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_start_duration_seconds_count{job!="warren-manager", container!="pause"}[15m]) > 0
+        or increase(warren_container_start_duration_seconds_count{job!="warren-manager", container!="pause"}[15m])
+      ))
     labels:
       severity: "warning"
   - alert: "WarrenOutOfMemory"
