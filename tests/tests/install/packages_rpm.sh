@@ -19,8 +19,8 @@ for program in warren warren-agent warren-ingress warren-manager; do
     test "$(stat --format %a:%U:%G "/usr/bin/$program")" = 755:root:root || fail "$program has other permissions"
     "$program" --version
 done
-unsafe=$(rpm --query --list warren | xargs stat --format "%a %n" | grep -v -e "^755 " -e "^644 ") || true
-test -z "$unsafe" || fail "unusual permissions: $unsafe"
+unusual=$(rpm --query --list warren | xargs stat --format "%a %n" | grep -v -e "^755 " -e "^644 ") || true
+test "$unusual" = "700 /etc/warren/follow" || fail "unusual permissions: $unusual"
 
 manage --upgrade --replacepkgs /mnt/warren.rpm
 case $said in *"removed containers"*) fail "an upgrade resets the agent" ;; esac
