@@ -232,7 +232,7 @@ fn sensitive_paths(message: &MessageDescriptor) -> Vec<Vec<String>> {
 fn redacted_response(method: &MethodDescriptor) -> Option<MessageDescriptor> {
     let response = method.output();
     let is_shown = variant(method, "role")? == "Viewer" || ACTED_ON_BY_PAGES.contains(&method.parent_service().name());
-    let is_own_secret = method.name() == "CreateUiLink";
+    let is_own_secret = flag(&method.options(), "own_secret");
     (is_shown && !is_own_secret && !sensitive_paths(&response).is_empty()).then_some(response)
 }
 
