@@ -10,7 +10,7 @@ pub(crate) mod images;
 mod node_access;
 mod protected;
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
 use warren_proto::v1::{BackupMount, SecretKind};
 use warren_spec::Stack;
@@ -35,10 +35,10 @@ pub(crate) fn current() -> Option<Grant> {
 
 /// Checks that the current task's caller may make these changes.
 pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
-    let ui_stack = || state.ui_ingress().map(|ingress| &ingress.stack);
+    let ui_stack = LazyCell::new(|| state.ui_ingress().map(|ingress| &ingress.stack));
     let changes_ui = |change: &Change| match change {
         Change::PutIngress { ingress, .. } => ingress.spec.ui_host().is_some(),
-        Change::Stack(stack, _) => Some(stack) == ui_stack(),
+        Change::Stack(stack, _) => Some(stack) == *ui_stack,
         _ => false,
     };
     if Caller::is_current_a_page() && changes.iter().any(changes_ui) {
@@ -52,7 +52,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
 
     // Who could replace the UI's ingress, or mount its certificate, could take the sessions of admins.
     let mut without_ui = grant.clone();
-    if let Some(stack) = ui_stack() {
+    if let Some(stack) = *ui_stack {
         without_ui.stacks.remove(stack);
     }
     review(&without_ui).or_else(|_| {
