@@ -8,6 +8,7 @@ use crate::{
 };
 
 const DNS_DURATION: &str = "warren_dns_query_duration_seconds";
+const START_DURATION: &str = "warren_container_start_duration_seconds";
 
 /// Metrics of workloads that no panel or alert needs.
 const OMITTED: [&str; 8] = [
@@ -25,7 +26,7 @@ const REQUEST: &[f64] = &[1.0 / 256.0, 1.0 / 32.0, 0.25, 1.0, 8.0];
 /// Each is a part of the table's bounds, and has those at which alerts fire.
 const BUCKETS: [(&str, &[f64]); 10] = [
     ("warren_container_create_duration_seconds", &[1.0 / 16.0, 0.25, 1.0, 8.0]),
-    ("warren_container_start_duration_seconds", &[1.0 / 32.0, 0.125, 1.0, 8.0]),
+    (START_DURATION, &[1.0 / 32.0, 0.125, 1.0, 8.0]),
     ("warren_container_stop_duration_seconds", &[0.125, 1.0, 8.0, 32.0]),
     ("warren_container_runqueue_delay_seconds", &[1.0 / 1024.0, 1.0 / 128.0, 0.125]),
     ("warren_tcp_connect_duration_seconds", &[1.0 / 1024.0, 1.0 / 32.0, 1.0]),
@@ -43,7 +44,9 @@ static COARSE: LazyLock<[Metric; BUCKETS.len()]> = LazyLock::new(|| {
 /// Reduces a family that shares no points.
 pub(super) fn reduce(family: &mut Family) {
     let name = family.metric.name;
-    family.points.retain(|point| !OMITTED.contains(&name) && point.labels.get("container") != Some("pause"));
+    // The start of a pod's `pause` container tells a new pod from a restart.
+    let is_needed = |point: &Point| name == START_DURATION || point.labels.get("container") != Some("pause");
+    family.points.retain(|point| !OMITTED.contains(&name) && is_needed(point));
     family.metric = COARSE.iter().find(|metric| metric.name == name).unwrap_or(family.metric);
     if name == DNS_DURATION {
         let points = family.points.drain(..).map(|point| {
