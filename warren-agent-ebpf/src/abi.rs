@@ -12,6 +12,7 @@ pub mod dns;
 pub mod provisional;
 pub mod requests;
 pub mod runqueue;
+pub mod shortcut;
 pub mod tcp;
 
 use core::mem::{align_of, size_of};
@@ -232,6 +233,7 @@ pub const HASH: u64 = {
     hash = fnv1a(hash, runqueue::LAYOUT);
     hash = fnv1a(hash, answers::LAYOUT);
     hash = fnv1a(hash, attempts::LAYOUT);
+    hash = fnv1a(hash, shortcut::LAYOUT);
     hash = layout::<Usage>(hash);
     hash = layout::<GroupName>(hash);
     hash = layout::<warren_histogram::Histogram>(hash);

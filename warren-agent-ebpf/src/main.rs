@@ -1,7 +1,7 @@
-//! The kernel programs: they follow containers, DNS queries, TCP connections, requests and waits for a CPU, and answer
-//! queries for service names.
+//! The kernel programs: they follow containers, DNS queries, TCP connections, requests and waits for a CPU, answer
+//! queries for service names, and forward busy connections between containers.
 //!
-//! Apart from those answers, programs never block, drop or change anything: they read, keep state in maps, and count
+//! Apart from those two, programs never block, drop or change anything: they read, keep state in maps, and count
 //! what they lose.
 #![no_std]
 #![no_main]
@@ -18,6 +18,7 @@ mod maps;
 mod provisional;
 mod requests;
 mod runqueue;
+mod shortcut;
 mod tcp;
 
 #[panic_handler]

@@ -144,8 +144,9 @@ impl ProbeArguments {
                 tcp_connections: !self.no_tcp_connections,
                 requests: !self.no_requests,
                 runqueue_delay: !self.no_runqueue_delay,
-                // Only a node of a cluster has service names.
+                // Only a node of a cluster has service names, and links of its own.
                 kernel_answers: false,
+                shortcut: false,
             },
         }
     }
@@ -244,6 +245,10 @@ pub struct NodeArguments {
     /// Do not answer queries for service names in the kernel. They then resolve only while the agent runs.
     #[arg(long, env = "WARREN_NO_KERNEL_ANSWERS")]
     pub no_kernel_answers: bool,
+    /// Pass every packet of containers through the machine's rules. Otherwise they see one packet a second of a busy TCP
+    /// connection.
+    #[arg(long, env = "WARREN_NO_SHORTCUT")]
+    pub no_shortcut: bool,
     /// Do not serve ingresses on this node, and label it agent/ingress=off. Other nodes still forward requests to this
     /// node's containers.
     #[arg(long, env = "WARREN_NO_INGRESS")]
@@ -366,6 +371,7 @@ impl AgentArguments {
         // Only containers' DNS queries are timed: the host's own would bear the overhead for nothing.
         let mut probes = node.probes.options(node.cgroup_parent.clone(), true);
         probes.signals.kernel_answers = !node.no_kernel_answers;
+        probes.signals.shortcut = !node.no_shortcut;
         let (name, value) = warren_spec::NO_INGRESS_LABEL;
         let no_ingress = node.no_ingress.then(|| (name.to_owned(), value.to_owned()));
         agent::Options {

@@ -97,6 +97,7 @@ const SHORT: Boot = Boot {
         REQUESTS,
         CONTENTION,
         ANSWERS,
+        SHORTCUT,
         ISOLATION,
         WAKING,
         GUARDS,
@@ -191,13 +192,15 @@ const REQUESTS: Suite = Suite {
 const CONTENTION: Suite =
     Suite { name: "probes::contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "networking::answers", tests: Tests::Only(&["names_resolve_while"]) };
+const SHORTCUT: Suite = Suite { name: "networking::shortcut", tests: Tests::Only(&["until_a_rule_drops_it"]) };
 const ISOLATION: Suite = Suite { name: "security::isolation", tests: Tests::Only(&["before_it_is_listed"]) };
 const WAKING: Suite = Suite { name: "scaling::sleeping", tests: Tests::Only(&["a_refused_client"]) };
 const GUARDS: Suite = Suite {
     name: "networking::connectivity",
     tests: Tests::Only(&["container_addresses_are", "other_hosts_reach_only"]),
 };
-const SUITES: [Suite; 17] = [
+const SUITES: [Suite; 18] = [
+    SHORTCUT,
     LOADING,
     WAKING,
     GUARDS,

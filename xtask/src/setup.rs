@@ -89,6 +89,7 @@ const CORE_TOOLS: &[Tool] = &[
 
 const FEATURE_TOOLS: &[Tool] = &[
     tool("pgrep", "procps", "finds processes in tests"),
+    tool("ethtool", "ethtool", "makes containers check their checksums in a test"),
     tool("systemd-creds", "systemd", "binds secrets to the TPM in a test"),
     tool("dnsperf", "dnsperf", "generates DNS load in tests"),
     tool("faketime", "faketime", "gives programs another clock in tests"),

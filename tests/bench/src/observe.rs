@@ -388,7 +388,7 @@ fn record_workloads(world: &World) {
         dns_slow: Duration::ZERO,
         dns_ports: vec![world.dns_port],
         max_workloads: MAX_WORKLOADS,
-        signals: Signals { kernel_answers: false, ..Signals::ALL },
+        signals: Signals { kernel_answers: false, shortcut: false, ..Signals::ALL },
     };
     let maps = Maps::open(&options).expect("the eBPF programs load");
     let mut groups = Groups::load(&maps, &options);

@@ -13,6 +13,7 @@ use warren_tests::{
 use crate::{
     backups::state_recovery::assert_all_in_default,
     ingress::serving::curl,
+    networking::shortcut::pair::{Pair, packets, with_strict_tracking},
     scaling::{HTTPD, create_sleeper, wait_asleep},
 };
 
@@ -111,6 +112,33 @@ fn a_service_sleeps_only_while_its_agent_can_wake_it() {
     assert!(world.agent.take().expect("it runs").terminate().success());
     world.start_agent(&[]);
     wait_asleep(&world, "web");
+}
+
+#[test]
+fn a_busy_connection_survives_an_upgrade_and_a_downgrade_and_may_then_be_idle() {
+    let mut world = with_strict_tracking("release-shortcut");
+    let replace_agent = |world: &mut World, is_previous: bool| {
+        assert!(world.agent.take().expect("it runs").terminate().success());
+        let agent = world.agent_command();
+        let mut agent = if is_previous { of_previous_release(agent) } else { agent };
+        world.agent = Some(Process::start("agent", &mut agent, world.directory.path()));
+        world.wait_ready();
+    };
+    replace_agent(&mut world, true);
+    let pair = Pair::new(&world, [&[]; 2]);
+    let [idle, used] = [(); 2].map(|()| pair.connect(pair.addresses[0]));
+    used.transfer(8);
+
+    replace_agent(&mut world, false);
+    used.speed_up(|| packets(&world));
+    used.transfer(8);
+    idle.speed_up(|| packets(&world));
+
+    replace_agent(&mut world, true);
+    used.transfer(8);
+    (0..100).for_each(|_| used.exchange().expect("it works"));
+    used.check_after_pause();
+    idle.exchange().expect("it is still tracked");
 }
 
 #[test]

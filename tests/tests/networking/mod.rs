@@ -8,3 +8,4 @@ mod names;
 mod neighbours;
 mod peers;
 mod shared_network;
+pub(crate) mod shortcut;

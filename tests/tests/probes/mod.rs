@@ -3,7 +3,7 @@
 mod attribution;
 mod connections;
 mod contention;
-mod dns;
+pub(crate) mod dns;
 mod failing_names;
 mod lifecycle;
 mod loading;

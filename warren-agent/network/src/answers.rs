@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use warren_agent_probes::{Answers, describe};
 
-use super::{Network, attach::link_name};
+use super::{Network, attach::link_name, netlink::Filter};
 
 impl Network {
     /// Sets the program that answers on containers' links, in place of any that an earlier agent has left there. Call
@@ -15,7 +15,9 @@ impl Network {
         for (container, addresses) in owners {
             let replace = async {
                 match self.0.netlink.index(&link_name(&container)).await? {
-                    Some(link) if !self.answer_on(link, &addresses).await => self.0.netlink.remove_filter(link).await,
+                    Some(link) if !self.answer_on(link, &addresses).await => {
+                        self.0.netlink.remove_filter(link, Filter::ANSWERS).await
+                    }
                     _ => Ok(()),
                 }
             };
@@ -34,7 +36,7 @@ impl Network {
             tracing::warn!(%address, error = describe(&error), "the kernel cannot answer a container's DNS queries");
             return false;
         }
-        let Err(error) = self.0.netlink.set_filter(link, answers.filter()).await else { return true };
+        let Err(error) = self.0.netlink.set_filter(link, Filter::ANSWERS, answers.filter()).await else { return true };
         if !std::mem::replace(&mut self.changing().has_filter_failed, true) {
             tracing::warn!(
                 %error,

@@ -10,6 +10,7 @@ use std::{
 
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::AddressScope;
+use warren_agent_probes::LinkKind;
 use warren_spec::Stack;
 
 use super::{
@@ -256,6 +257,7 @@ impl Network {
         let link = netlink.add_veth(&veth, &namespace, INTERFACE).await?;
         // On a link that is up, adding a qdisc waits for an RCU grace period, and blocks all other changes of links.
         self.answer_on(link, addresses).await;
+        self.add_shortcut(link, LinkKind::Container).await;
         netlink.set_up(name).await?;
         if self.has_rules() {
             host::enable_route_localnet(name)?;

@@ -4,11 +4,14 @@
 //! not be translated at all. A TCP connection to a lost machine is never closed: its entry would lead retransmissions,
 //! and new connections from the same port, to that machine for minutes.
 
+pub(crate) mod missed;
+
 use std::{
     collections::{BTreeSet, HashMap},
+    fs,
     hash::Hash,
     io,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
 };
 
 use ipnet::IpNet;
@@ -222,14 +225,19 @@ impl NetlinkSerializable for FlowDump {
 /// Returns the source address, destination address and destination port of one direction of a flow; `None` if it has
 /// another protocol.
 fn direction(tuples: &[Tuple], wanted: Protocol) -> Option<(IpAddr, IpAddr, u16)> {
-    let (mut source, mut destination, mut port, mut is_wanted) = (None, None, None, false);
+    endpoints(tuples, wanted).map(|[source, destination]| (source.ip(), destination.ip(), destination.port()))
+}
+
+/// Returns the source and the destination of a direction, if it has the wanted protocol.
+fn endpoints(tuples: &[Tuple], wanted: Protocol) -> Option<[SocketAddr; 2]> {
+    let (mut addresses, mut ports, mut is_wanted) = ([None; 2], [None; 2], false);
     for tuple in tuples {
         match tuple {
             Tuple::Ip(parts) => {
                 for part in parts {
                     match part {
-                        IPTuple::SourceAddress(address) => source = Some(*address),
-                        IPTuple::DestinationAddress(address) => destination = Some(*address),
+                        IPTuple::SourceAddress(address) => addresses[0] = Some(*address),
+                        IPTuple::DestinationAddress(address) => addresses[1] = Some(*address),
                         _ => {}
                     }
                 }
@@ -238,7 +246,8 @@ fn direction(tuples: &[Tuple], wanted: Protocol) -> Option<(IpAddr, IpAddr, u16)
                 for part in parts {
                     match part {
                         ProtoTuple::Protocol(protocol) => is_wanted = *protocol == wanted,
-                        ProtoTuple::DestinationPort(number) => port = Some(*number),
+                        ProtoTuple::SourcePort(number) => ports[0] = Some(*number),
+                        ProtoTuple::DestinationPort(number) => ports[1] = Some(*number),
                         _ => {}
                     }
                 }
@@ -246,7 +255,12 @@ fn direction(tuples: &[Tuple], wanted: Protocol) -> Option<(IpAddr, IpAddr, u16)
             _ => {}
         }
     }
-    is_wanted.then_some((source?, destination?, port?))
+    is_wanted.then_some([(addresses[0]?, ports[0]?).into(), (addresses[1]?, ports[1]?).into()])
+}
+
+/// Reads one of the kernel's timeouts for TCP, in seconds.
+pub(super) fn tcp_timeout(name: &str) -> Option<u32> {
+    fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{name}")).ok()?.trim().parse().ok()
 }
 
 /// Deletes stale UDP flows from the kernel's table, so that their next packet is translated again. Returns their

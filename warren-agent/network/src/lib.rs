@@ -7,8 +7,8 @@
 //! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time.
 //!
 //! `reconcile` keeps the kernel in line with the [`directory`]. `ping` finds silent peers (ADR 29), `firewall` lives
-//! beside other firewalls (ADR 55), `isolation` keeps stacks apart (ADR 38), and `waking` holds the clients of sleeping
-//! services (ADR 71).
+//! beside other firewalls (ADR 55), `isolation` keeps stacks apart (ADR 38), `waking` holds the clients of sleeping
+//! services (ADR 71), and `shortcut` lets busy connections skip rules that they have just passed (ADR 70).
 
 mod answers;
 mod attach;
@@ -35,6 +35,7 @@ mod reconcile;
 mod remove;
 mod resets;
 mod ruleset;
+mod shortcut;
 mod silence;
 mod sockets;
 mod table;
@@ -61,7 +62,7 @@ use std::{
 use defguard_wireguard_rs::key::Key;
 use ipnet::IpNet;
 use tokio::sync::{Notify, watch};
-use warren_agent_probes::Answers;
+use warren_agent_probes::{Answers, Shortcut};
 use warren_proto::v1;
 use warren_telemetry::Meters;
 
@@ -218,6 +219,8 @@ struct NetworkState {
     answers: Option<Arc<Answers>>,
     /// Whether it was logged that a link cannot have that program.
     has_filter_failed: bool,
+    /// The programs that forward busy connections between those links and the overlay's.
+    shortcut: Option<Arc<Shortcut>>,
     /// Problem that affects the node's whole network.
     problem: Option<String>,
     /// What was repaired last. It counts as a problem until the next check has found nothing.
@@ -265,6 +268,8 @@ struct SharedNetwork {
     loss: Arc<loss::PacketLoss>,
     /// Notified when a container waits for `isolated` to include it.
     attaching: Notify,
+    /// Notified when conntrack entries of TCP connections were deleted: their packets must go the long way again.
+    untracked: Notify,
     /// Notified when a service is added to `wanted`.
     wanting: Notify,
     isolated: watch::Sender<Isolated>,
@@ -322,6 +327,7 @@ impl Network {
             changing: Mutex::default(),
             loss: Arc::default(),
             attaching: Notify::new(),
+            untracked: Notify::new(),
             wanting: Notify::new(),
             isolated: watch::Sender::default(),
             directory,
@@ -466,6 +472,13 @@ impl Network {
         let (network, directory) = (self.clone(), self.0.directory.clone());
         meters.observe("warren_network_silent_peers", move |report| {
             report.value(directory.tables().borrow().silent.len() as u64, &[]);
+        });
+        let shortcut = self.changing().shortcut.clone();
+        meters.observe("warren_network_packets_total", move |report| {
+            let counts = shortcut.as_ref().and_then(|shortcut| shortcut.packets().ok());
+            for (way, count) in ["short", "long"].into_iter().zip(counts.into_iter().flatten()) {
+                report.value(count, &[("way", way)]);
+            }
         });
         meters.observe("warren_network_repairs_total", move |report| {
             for part in PARTS {

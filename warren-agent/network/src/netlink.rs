@@ -24,6 +24,7 @@ use rtnetlink::{
 use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
+pub(super) use self::filter::Filter;
 use super::Error;
 
 /// A netlink connection in one network namespace. Dropping it closes the connection.

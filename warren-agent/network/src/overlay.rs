@@ -142,7 +142,7 @@ pub(super) const VXLAN_OVERHEAD: u32 = 70;
 /// VXLAN tunnels between nodes, without learning or flooding: forwarding entries come from the manager's tables.
 #[derive(Debug)]
 pub(super) struct Vxlan {
-    link: u32,
+    pub(super) link: u32,
     own: Vec<IpAddr>,
 }
 

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use rtnetlink::packet_route::address::AddressScope;
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
+use warren_agent_probes::LinkKind;
 use warren_proto::v1;
 use warren_watchdog::vital;
 
@@ -28,6 +29,7 @@ use super::{
     pool::Pool,
     resets,
     ruleset::{self, BlockedEndpoints, holding},
+    shortcut,
     table::Rules,
     waking,
     wireguard::WireGuard,
@@ -106,6 +108,7 @@ impl Network {
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(ping::watch(self.clone()))));
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(firewall::watch(self.clone()))));
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(waking::watch(self.clone()))));
+        let shortcut = tokio::spawn(vital(shortcut::watch(self.clone(), shutdown.clone())));
         let mut applied = AppliedState::default();
         let mut stored = None;
         let mut storing: Option<JoinHandle<()>> = None;
@@ -174,9 +177,11 @@ impl Network {
             };
             match shutdown.run_until_cancelled(woken).await {
                 Some(is_due) => check_kernel = is_due,
-                None => return,
+                None => break,
             }
         }
+        // It has work to do at the end.
+        let _ = shortcut.await;
     }
 
     /// Stops using IPv6 if it was switched off on this node. Returns whether it was.
@@ -237,7 +242,7 @@ impl Network {
             Ok(()) => {
                 self.0.isolated.send_replace(isolated);
                 problems.extend(self.enable_loopback_routing().err());
-                delete_unreachable(applied, tables).await;
+                delete_unreachable(applied, tables, &self.0.untracked).await;
                 self.remove_stale_flows(applied, addressing, tables).await;
             }
             Err(error) => problems.push(error),
@@ -300,7 +305,9 @@ impl Network {
             (Some(address), None) => {
                 // Left by an agent that was configured for WireGuard.
                 WireGuard::remove(netlink, &addressing.node_id).await?;
-                Some(OverlayBackend::Vxlan(Vxlan::create(netlink, address, mtu, own).await?))
+                let vxlan = Vxlan::create(netlink, address, mtu, own).await?;
+                self.replace_shortcut(vxlan.link, LinkKind::Overlay).await;
+                Some(OverlayBackend::Vxlan(vxlan))
             }
             (None, _) => None,
         };
@@ -595,13 +602,14 @@ impl Network {
 }
 
 /// Deletes the conntrack entries of TCP connections to silent nodes. The rules must avoid these nodes already.
-async fn delete_unreachable(applied: &mut AppliedState, tables: &Tables) {
+async fn delete_unreachable(applied: &mut AppliedState, tables: &Tables, untracked: &Notify) {
     let unreachable = conntrack::Unreachable::new(tables);
     let earlier = std::mem::replace(&mut applied.unreachable, unreachable.clone());
     if !unreachable.exceeds(&earlier) {
         return;
     }
     let deleted = tokio::task::spawn_blocking(move || unreachable.delete_connections()).await;
+    untracked.notify_one();
     match deleted.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())) {
         Ok(connections) => tracing::debug!(connections, "deleted conntrack entries of silent peers"),
         Err(error) => tracing::warn!(%error, "cannot delete conntrack entries of silent peers"),

@@ -4,9 +4,7 @@
 //! that has been replaced. The nftables rules for this are in their own table, `warren-resets`, which stays when the
 //! table `warren` is replaced.
 
-use std::fs;
-
-use super::CONTAINER_LINKS;
+use super::{CONTAINER_LINKS, conntrack::tcp_timeout};
 
 /// Name of the table.
 pub(super) const TABLE: &str = "warren-resets";
@@ -27,10 +25,7 @@ const STATES: [(&str, &str); 9] = [
 
 /// Renders the table as one transaction that replaces an existing one, with the kernel's current settings.
 pub(super) fn render() -> String {
-    render_with(|setting| {
-        let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{setting}");
-        fs::read_to_string(path).ok()?.trim().parse().ok()
-    })
+    render_with(tcp_timeout)
 }
 
 fn render_with(setting: impl Fn(&str) -> Option<u32>) -> String {

@@ -11,7 +11,7 @@ use std::{
 
 use aya::{
     maps::{Array, MapData, MapError, PerCpuArray, ProgramArray},
-    programs::{ProgramError, ProgramFd, SchedClassifier},
+    programs::ProgramFd,
 };
 use hickory_proto::rr::RecordType;
 use warren_agent_ebpf::abi::answers::{Client, Key, MAX_NAMES, Multiple, Name, SOA_LEN, Single, Template};
@@ -71,7 +71,7 @@ impl Answers {
     ///
     /// When their pins cannot be opened.
     pub fn open(maps: &Maps, limits: Limits) -> Result<Option<Self>, Error> {
-        let (Some(filter), Some(query)) = (program(maps, FILTER)?, program(maps, QUERY)?) else { return Ok(None) };
+        let (Some(filter), Some(query)) = (maps.classifier(FILTER)?, maps.classifier(QUERY)?) else { return Ok(None) };
         let maps = Mutex::new(AnswerMaps::open(maps.directory())?);
         Ok(Some(Self { filter, query, limits, maps, written: Mutex::default() }))
     }
@@ -186,11 +186,6 @@ impl AnswerMaps {
         or_absent(self.multiple.remove(name))?;
         or_absent(self.single.remove(name))
     }
-}
-
-fn program(maps: &Maps, program: &'static str) -> Result<Option<ProgramFd>, Error> {
-    let open = |pin| -> Result<_, ProgramError> { Ok(SchedClassifier::from_pin(pin)?.fd()?.try_clone()?) };
-    maps.program(program).map(open).transpose().map_err(|source| Error::Program { program, source: Box::new(source) })
 }
 
 /// Returns the first names of a zone, and the number of all.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
+use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
 use warren_agent_ebpf::abi::GroupName;
 
 use super::{
@@ -10,14 +11,14 @@ use super::{
     dns, lifecycle, links, maps,
     pinned::{Merger, Pin},
     probe::Probe,
-    requests, runqueue,
+    requests, runqueue, shortcut,
     starts::StartMaps,
     tcp,
 };
 
 /// All probes, in the order in which they are attached.
-pub(super) static PROBES: [Probe; 6] =
-    [lifecycle::PROBE, dns::PROBE, tcp::PROBE, requests::PROBE, runqueue::PROBE, answers::PROBE];
+pub(super) static PROBES: [Probe; 7] =
+    [lifecycle::PROBE, dns::PROBE, tcp::PROBE, requests::PROBE, runqueue::PROBE, answers::PROBE, shortcut::PROBE];
 
 /// Returns the probes that these options enable.
 pub(super) fn enabled(options: &Options) -> impl Iterator<Item = &'static Probe> {
@@ -51,6 +52,15 @@ impl Maps {
     #[must_use]
     pub fn program(&self, name: &str) -> Option<PathBuf> {
         Some(links::program_pin(self.directory(), name)).filter(|pin| pin.exists())
+    }
+
+    /// Opens a program for network links; `None` if its probe is disabled or has failed.
+    pub(super) fn classifier(&self, program: &'static str) -> Result<Option<ProgramFd>, Error> {
+        let open = |pin| -> Result<_, ProgramError> { Ok(SchedClassifier::from_pin(pin)?.fd()?.try_clone()?) };
+        self.program(program)
+            .map(open)
+            .transpose()
+            .map_err(|source| Error::Program { program, source: Box::new(source) })
     }
 
     /// Adds a group: its entries in the probes' maps, and its name.

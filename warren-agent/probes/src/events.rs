@@ -196,7 +196,7 @@ pub fn decode_name(wire: &[u8]) -> String {
     }
 }
 
-fn read<T: Copy>(bytes: &[u8]) -> Option<T> {
+pub(super) fn read<T: Copy>(bytes: &[u8]) -> Option<T> {
     if bytes.len() < size_of::<T>() {
         return None;
     }
@@ -222,7 +222,11 @@ pub async fn drain_dns(ring: RingBuf<MapData>, with_names: bool, events: mpsc::S
     drain(ring, if with_names { DnsEvent::read } else { DnsEvent::read_without_name }, events).await
 }
 
-async fn drain<T>(ring: RingBuf<MapData>, read: fn(&[u8]) -> Option<T>, events: mpsc::Sender<T>) -> io::Result<()> {
+pub(super) async fn drain<T>(
+    ring: RingBuf<MapData>,
+    read: fn(&[u8]) -> Option<T>,
+    events: mpsc::Sender<T>,
+) -> io::Result<()> {
     // SAFETY: the ring owns its descriptor, which stays the same and open as long as it lives.
     let mut ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) }?;
     loop {

@@ -45,10 +45,18 @@ pub struct Signals {
     pub runqueue_delay: bool,
     /// Answers to queries for service names.
     pub kernel_answers: bool,
+    /// The shortcut of busy connections between containers.
+    pub shortcut: bool,
 }
 
 impl Signals {
     /// Enables all.
-    pub const ALL: Self =
-        Self { dns_names: true, tcp_connections: true, requests: true, runqueue_delay: true, kernel_answers: true };
+    pub const ALL: Self = Self {
+        dns_names: true,
+        tcp_connections: true,
+        requests: true,
+        runqueue_delay: true,
+        kernel_answers: true,
+        shortcut: true,
+    };
 }

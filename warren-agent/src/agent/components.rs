@@ -92,6 +92,7 @@ impl Components {
         let probing = Probing::start(options.probes.clone()).await;
         let resolver = resolver.with_kernel(probing.maps(), &directory);
         network.set_answers(resolver.kernel()).await;
+        network.set_shortcut(probing.maps()).await;
 
         // Beside `run_dir`, not in it: anything there that is not a container's namespace is removed.
         let mut renewals = options.network.run_dir.clone().into_os_string();

@@ -257,6 +257,7 @@ metrics! {
     warren_dns_server_kernel_omitted_names Gauge Node "{name}" [] &[]; "Names of the cluster that the kernel's maps have no room for, which only the running agent answers"
     // Network
     warren_network_repairs_total Counter Node "{repair}" ["part"] &[]; "Repairs of the node's network after another program had changed it, by part: addresses, links, routes, overlay or rules"
+    warren_network_packets_total Counter Node "{packet}" ["way"] &[]; "TCP packets that the node has forwarded between its containers, or between them and VXLAN, by way: short, or long through its rules; absent without the shortcut"
     warren_network_pings_total Counter Node "{ping}" ["node" "peer" "result"] &[]; "Pings to another node since the first one was lost, by result: answered or lost; absent while that node is silent"
     warren_network_silent_peers Gauge Node "{node}" [] &[]; "Other nodes that have stopped answering this node's pings, and whose containers it avoids"
     // Health checks
@@ -269,7 +270,7 @@ metrics! {
     warren_otlp_log_lines_total Counter Node "{line}" ["result"] &[]; "Lines of containers under --otlp-container-logs, by result: exported, refused by the collector, or rotated away before their export"
     warren_log_lines_lost_total Counter Node "{line}" [] &[]; "Lines of containers that could not be written to their logs, for example because the disk was full"
     // Probes
-    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while the eBPF programs of a probe, or of a part of one, are attached: lifecycle with oom and listeners, dns, tcp, requests with http2, runqueue and answers, unless they are turned off"
+    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while the eBPF programs of a probe, or of a part of one, are attached: lifecycle with oom and listeners, dns, tcp, requests with http2, runqueue, answers and shortcut, unless they are turned off"
     warren_probes_absent Gauge Agent "" ["node" "reason"] &[]; "1 while the eBPF programs are not loaded, with the reason; while they are loaded, the value is 0 and the label reason is `none`"
     warren_probe_events_lost_total Counter Agent "{event}" ["node" "probe" "reason"] &[]; "Events that an eBPF probe missed, by reason, for example because a buffer was full"
     warren_workload_overflows_total Counter Agent "{container}" ["node"] &[]; "Containers that are measured as `other`, because the node has more services or workloads than --max-workloads"

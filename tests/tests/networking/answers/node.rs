@@ -111,7 +111,7 @@ impl Drop for Node {
 }
 
 /// Does something in a network namespace.
-pub(super) fn inside<T: Send>(namespace: &Path, work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn inside<T: Send>(namespace: &Path, work: impl FnOnce() -> T + Send) -> T {
     let enter = || {
         let namespace = File::open(namespace).expect("a namespace");
         rustix::thread::move_into_link_name_space(namespace.as_fd(), None).expect("permitted");
