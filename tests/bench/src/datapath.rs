@@ -16,18 +16,19 @@ use crate::{
 pub(crate) const SECTION: Section = Section {
     name: "datapath",
     measure,
-    programs: &["containerd", "dockerd", "nginx", "wrk", "curl", "perf"],
+    programs: &["containerd", "dockerd", "nginx", "wrk", "curl", "perf", "tc"],
     keys: &["datapath"],
     headline: Some("request rate between containers, with all probes and kept connections: on one node; on two"),
 };
 
 /// Many short ones, because a virtual machine's speed changes from second to second.
 const PAIRS: usize = 31;
-const PATHS: [&str; 4] = [
+const PATHS: [&str; 5] = [
     "container to container; Docker",
-    "the same; Docker without `br_netfilter`",
+    "the same; Docker with `br_netfilter`",
     "published port; Docker",
     "between nodes; bare VXLAN",
+    "container to container; Warren without the shortcut",
 ];
 const LOADS: [(&str, Load); 3] =
     [("kept connections", Load::Kept), ("new connections", Load::New), ("bulk, MiB", Load::Bulk)];
@@ -40,8 +41,9 @@ struct Paired {
 }
 
 fn measure() -> Report {
-    let theirs = Routes::of_alternatives();
+    let mut theirs = Routes::of_alternatives();
     let mut own = Routes::of_warren();
+    theirs.by_path.push(own.without_shortcut());
     let few = compare(&own, &theirs);
     let [own_shares, their_shares] = [&own, &theirs].map(profile);
     own.assert_counted();
@@ -63,10 +65,10 @@ fn measure() -> Report {
         ];
         rates.row(if at % LOADS.len() == 0 { PATHS[at / LOADS.len()] } else { "" }, cells);
     }
-    let [local, plain, remote] = [0, 1, 3].map(|path| few[path * LOADS.len()].quartiles[1]);
+    let [local, filtered, remote] = [0, 1, 3].map(|path| few[path * LOADS.len()].quartiles[1]);
     let probes = own_shares[0].probes;
     let headline = format!("{local:.2}, with {probes:.1} % of the CPU in the probes; {remote:.2}");
-    let others = format!("Docker: 1, without `br_netfilter` {:.2}; bare VXLAN: 1", local / plain);
+    let others = format!("Docker: 1, with `br_netfilter` {:.2}; bare VXLAN: 1", local / filtered);
     Report::new([rates, profiles]).with_headline(headline, others)
 }
 

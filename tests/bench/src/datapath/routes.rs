@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use warren_tests::{Cli as _, Docker, Inside, Process, Site, image_name, run, until, until_within};
+use warren_tests::{Cli as _, Docker, Inside, Process, Site, World, image_name, run, until, until_within};
 
 use super::load::{Route, serve};
 use crate::simulated::{MAX_WAIT, fleet, named_runtime};
@@ -17,8 +17,8 @@ const SIMULATED_NODES: usize = 5;
 /// The fields are dropped in their order.
 pub(super) struct Routes {
     /// In the order of [`super::PATHS`].
-    pub(super) by_path: [Route; 4],
-    _processes: Vec<Process>,
+    pub(super) by_path: Vec<Route>,
+    processes: Vec<Process>,
     _docker: Option<Docker>,
     simulated: Option<Runtime>,
     site: Site,
@@ -40,16 +40,11 @@ impl Routes {
         clients.sort_by_key(|client| client.node != server.node);
         assert_ne!(clients[0].node, clients[1].node);
 
-        let service = world.warren_line("service inspect server --format json").succeeded();
-        let service: Value = serde_json::from_str(&service).expect("JSON");
-        let address = service["virtualAddresses"][0].as_str().expect("an address");
-        let by_path = [
-            Route::new(&clients[0].pid, address),
-            Route::new(&clients[0].pid, address),
-            Route::new(&"thread-self", site.address(0)),
-            Route::new(&clients[1].pid, address),
-        ];
-        Self { by_path, _processes: vec![nginx], _docker: None, simulated: None, site }
+        let address = virtual_address(world, "server");
+        let local = || Route::new(&clients[0].pid, &address);
+        let published = Route::new(&"thread-self", site.address(0));
+        let by_path = vec![local(), local(), published, Route::new(&clients[1].pid, &address), local()];
+        Self { by_path, processes: vec![nginx], _docker: None, simulated: None, site }
     }
 
     /// Docker on one machine, with two networks like those of Compose, and a VXLAN link between two others.
@@ -66,14 +61,32 @@ impl Routes {
 
         let servers = [server, plain_server, far.id()].into_iter().zip(&site.machines);
         let mut processes = Vec::from_iter(servers.map(|(pid, machine)| serve(pid, machine.directory.path())));
-        let by_path = [
-            Route::new(&client, "172.30.0.2"),
+        let by_path = vec![
             Route::new(&plain_client, "172.30.1.2"),
+            Route::new(&client, "172.30.0.2"),
             Route::new(&"thread-self", site.address(0)),
             Route::new(&near.id(), "10.0.2.2"),
         ];
         processes.extend([near, far]);
-        Self { by_path, _processes: processes, _docker: Some(docker), simulated: None, site }
+        Self { by_path, processes, _docker: Some(docker), simulated: None, site }
+    }
+
+    /// Starts another server and client on Warren's first node, and takes the shortcut's filters off their links, as
+    /// `--no-shortcut` would. A further agent would add its tracepoints to all paths.
+    pub(super) fn without_shortcut(&mut self) -> Route {
+        let site = &self.site;
+        let options = ["--constraint=node.hostname==node-0", "--readiness=running"];
+        let [server, client] = ["long-server", "long-client"].map(|name| Inside::of(&site.world, name, &options));
+        for container in [&server, &client] {
+            let script = format!(
+                "link=$(ip route show {} | cut -d' ' -f3)
+             for side in ingress egress; do tc filter delete dev $link $side priority 65000; done",
+                container.addresses[0]
+            );
+            let _ = site.inside(0, || run("sh", &["-ec", &script])).succeeded();
+        }
+        self.processes.push(serve(server.pid, site.machines[1].directory.path()));
+        Route::new(&client.pid, &virtual_address(&site.world, "long-server"))
     }
 
     /// Checks that the probes have done the work whose cost is measured.
@@ -113,6 +126,12 @@ impl Routes {
             });
         }
     }
+}
+
+fn virtual_address(world: &World, service: &str) -> String {
+    let shown = world.warren_line(&format!("service inspect {service} --format json")).succeeded();
+    let shown: Value = serde_json::from_str(&shown).expect("JSON");
+    shown["virtualAddresses"][0].as_str().expect("an address").to_owned()
 }
 
 /// Creates a network whose bridge has its name, with a server at `prefix`.2 and a client. Returns their process ids.
