@@ -18,7 +18,7 @@ use aya_ebpf::{
 };
 use warren_agent_ebpf::abi::shortcut::{Direction, Grant, LEASE_NS, Lease, Sightings, Transit};
 
-use segment::{Frame, IpHeader, Ipv4, Ipv6, Segment};
+use segment::{Frame, IpHeader, Ipv4, Ipv6, TcpSegment};
 
 /// Only the agent adds to them.
 #[map]
@@ -82,7 +82,7 @@ fn leave(ctx: &TcContext, to_peer: bool) -> i32 {
 
 #[inline(always)]
 fn take<Ip: IpHeader>(frame: Frame, transit: &mut Transit) -> Option<i32> {
-    let mut segment = Segment::<Ip>::read(frame)?;
+    let mut segment = TcpSegment::<Ip>::read(frame)?;
     transit.direction = Direction { ip_version: Ip::VERSION, ends: segment.ends() };
     let grant = grant(&transit.direction);
     transit.has_grant = grant.is_some().into();
@@ -110,7 +110,7 @@ fn take<Ip: IpHeader>(frame: Frame, transit: &mut Transit) -> Option<i32> {
 
 #[inline(always)]
 fn learn<Ip: IpHeader>(frame: Frame, transit: &mut Transit, to_peer: bool) -> Option<()> {
-    let segment = Segment::<Ip>::read(frame)?;
+    let segment = TcpSegment::<Ip>::read(frame)?;
     let [sequence, acknowledgement] = segment.numbers();
     // Another packet may have been held up in a queue of netfilter.
     if sequence != transit.numbers[0] || acknowledgement != transit.numbers[1] {

@@ -118,7 +118,7 @@ impl IpHeader for Ipv6 {
 /// An IP header, and the beginning of the TCP header.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub(super) struct Segment<Ip> {
+pub(super) struct TcpSegment<Ip> {
     pub(super) ip: Ip,
     ports: u32,
     numbers: [u32; 2],
@@ -127,7 +127,7 @@ pub(super) struct Segment<Ip> {
     window: u16,
 }
 
-impl<Ip: IpHeader> Segment<Ip> {
+impl<Ip: IpHeader> TcpSegment<Ip> {
     /// The offset of the TCP header in a frame.
     const TCP: u32 = IP + size_of::<Ip>() as u32;
 
