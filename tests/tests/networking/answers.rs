@@ -1,7 +1,7 @@
 //! The kernel answers containers' queries for the addresses of service names, also while no agent runs.
 
 mod equality;
-pub(super) mod node;
+pub(crate) mod node;
 
 use std::{
     collections::BTreeSet,
