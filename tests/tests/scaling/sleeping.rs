@@ -155,6 +155,20 @@ services:
 }
 
 #[test]
+fn it_stays_awake_until_a_waiting_client_repeats_its_syn() {
+    // The client's next SYN comes after 31 s or 35 s, depending on the kernel.
+    const SLOW: &str = "cat /data/started && sleep 20; touch /data/started";
+    let world = World::with_warren("sleep-backoff");
+    let _ = world.warren_line("volume create data").succeeded();
+    let volume = ["--mount", "type=volume,source=data,target=/data"];
+    let port = create_sleeper(&world, "web", &volume, &format!("{SLOW}; {HTTPD}"));
+    wait_asleep(&world, "web");
+
+    assert_eq!(get(&format!("http://127.0.0.1:{port}/")), "hello\n");
+    assert_eq!(events(&world, "service.woke", "web").len(), 1);
+}
+
+#[test]
 fn a_broken_update_of_a_sleeping_service_fails_now() {
     let world = World::with_warren("sleep-update");
     let port = create_sleeper(&world, "web", &[], &format!("$BEFORE; {HTTPD}"));

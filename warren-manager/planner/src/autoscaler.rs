@@ -84,8 +84,10 @@ struct Track {
     stage_since: Duration,
     /// Since when all nodes have known this phase.
     confirmed_at: Option<Duration>,
-    /// When anything but its containers' own clients last kept the service awake.
-    needed_at: Duration,
+    /// Until when anything but its containers' own clients keeps the service awake.
+    needed_until: Duration,
+    /// Since when a client has waited for a container. This outlasts the stages.
+    called_at: Option<Duration>,
     /// Since when a container has been due, but not ready. After `WAKE_TIMEOUT`, clients are refused.
     unready_since: Duration,
     /// When it was last awake, and so about when its containers were told to stop. This outlasts the stages.
@@ -113,7 +115,7 @@ impl Autoscaler {
             let fresh = Track::new(scaling, observed.uptime);
             let mut track = match earlier.remove(&service.id) {
                 Some(track) if track.stage == fresh.stage => track,
-                Some(Track { awake_at, .. }) => Track { awake_at, ..fresh },
+                Some(Track { called_at, awake_at, .. }) => Track { called_at, awake_at, ..fresh },
                 None => fresh,
             };
             ServiceRound { state, service, scaling, observed }.plan(&mut track, &mut plan);
@@ -131,7 +133,8 @@ impl Track {
             stage: (scaling.phase, scaling.refusal),
             stage_since: uptime,
             confirmed_at: None,
-            needed_at: uptime,
+            needed_until: uptime,
+            called_at: None,
             unready_since: uptime,
             awake_at: uptime,
             demands: Demands::default(),
@@ -147,6 +150,8 @@ impl<'a> ServiceRound<'a> {
         if matches!(self.scaling.phase, ScalingPhase::Awake | ScalingPhase::FallingAsleep) {
             track.awake_at = self.observed.uptime;
         }
+        self.await_clients(track);
+
         let step = match self.scaling.phase {
             ScalingPhase::Awake | ScalingPhase::Unspecified => {
                 let by_load = self.while_awake(track, plan);
@@ -170,7 +175,7 @@ impl<'a> ServiceRound<'a> {
         if self.service.spec.may_sleep() {
             match self.idle_for() {
                 Ok(idle_for) => {
-                    let idle_for = idle_for.min(uptime - track.needed_at);
+                    let idle_for = idle_for.min(uptime.saturating_sub(track.needed_until));
                     is_idle = idle_for >= self.idle_after();
                     remarks.push(if idle_for < TICK {
                         "in use".to_owned()
@@ -179,7 +184,7 @@ impl<'a> ServiceRound<'a> {
                     });
                 }
                 Err(why) => {
-                    track.needed_at = uptime;
+                    track.needed_until = track.needed_until.max(uptime);
                     remarks.push(format!("does not sleep: {why}"));
                 }
             }

@@ -20,6 +20,20 @@ const USUAL_STOP: Duration = Duration::from_secs(5);
 const USUAL_START: Duration = Duration::from_secs(10);
 
 impl<'a> ServiceRound<'a> {
+    /// Keeps the service awake for the next SYN of a client that has waited. Its kernel doubles the pause between them, so
+    /// that comes within as long again.
+    pub(super) fn await_clients(&self, track: &mut Track) {
+        let uptime = self.observed.uptime;
+        if self.observed.calls.contains_key(&self.service.id) {
+            track.called_at.get_or_insert(uptime);
+        }
+        if let Some(called_at) =
+            track.called_at.take_if(|_| self.scaling.phase == ScalingPhase::Awake && self.answers())
+        {
+            track.needed_until = track.needed_until.max(uptime + (uptime - called_at).min(WAKE_TIMEOUT));
+        }
+    }
+
     /// Plans for a service that is awake. `None` as long as all is well.
     pub(super) fn follow_outage(&self, track: &mut Track) -> Option<ScalingStep> {
         if !self.is_on_call() {
@@ -78,7 +92,7 @@ impl<'a> ServiceRound<'a> {
 
     pub(super) fn while_waking(&self, track: &mut Track, plan: &mut ScalingPlan) -> Option<ScalingStep> {
         let uptime = self.observed.uptime;
-        if self.reachable().any(|container| container.status.answers()) {
+        if self.answers() {
             return Some(self.enter(ScalingPhase::Awake, None));
         }
 
@@ -118,6 +132,10 @@ impl<'a> ServiceRound<'a> {
     fn enter(&self, phase: ScalingPhase, refusal: Option<ClientRefusal>) -> ScalingStep {
         let refusal = refusal.filter(|_| self.is_on_call());
         ScalingStep { refusal, ..self.step(phase, self.scaling.replicas, String::new()) }
+    }
+
+    fn answers(&self) -> bool {
+        self.reachable().any(|container| container.status.answers())
     }
 
     /// The containers that serve, except on nodes that are down.

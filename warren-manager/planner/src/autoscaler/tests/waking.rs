@@ -116,6 +116,28 @@ fn a_service_that_has_completed_sleeps_and_one_that_has_failed_does_not() {
 }
 
 #[test]
+fn it_stays_awake_for_as_long_as_its_client_has_waited() {
+    let fail = |host: &mut Host| host.end_container(ContainerState::Failed);
+    for (end, waited) in [(Host::fall_asleep as fn(&mut Host), 3), (Host::fall_asleep, 40), (fail, 40)] {
+        for condition in [v1::RestartCondition::Never, v1::RestartCondition::Any] {
+            let mut host = Host::new(|web| web.spec.restart.set_condition(condition));
+            end(&mut host);
+            host.outcome = None;
+            for _ in 0..waited {
+                host.leader.calls.insert("web".into(), "a client".to_owned());
+                host.wait(1);
+            }
+            host.outcome = Some(ContainerState::Running);
+
+            let ready_at = host.leader.seconds;
+            host.fall_asleep();
+            let beyond_idle_after = host.leader.seconds - ready_at - 30;
+            assert!((waited..waited + 8).contains(&beyond_idle_after), "{condition:?} {waited}: {beyond_idle_after}");
+        }
+    }
+}
+
+#[test]
 fn a_start_that_fails_once_is_repeated_for_the_same_client() {
     let mut host = Host::new(|_| {});
     host.fall_asleep();
