@@ -47,8 +47,7 @@ pub(crate) struct Pacer {
     size: usize,
     /// The shortest round trip so far. What a fragment takes beyond it, it has spent in queues.
     base: Duration,
-    /// For how long a fragment may delay other messages.
-    budget: Duration,
+    heartbeat_timeout: Duration,
 }
 
 /// Incomplete messages, the most recently continued one last.
@@ -94,10 +93,8 @@ impl Parcel {
 // === impl Pacer ===
 
 impl Pacer {
-    /// Heartbeats get half of the time that their timeout leaves on this link as a reserve.
     pub(crate) fn new(round_trip: Duration, heartbeat_timeout: Duration) -> Self {
-        let budget = heartbeat_timeout.saturating_sub(round_trip) / 2;
-        Self { size: MIN_FRAGMENT, base: round_trip, budget }
+        Self { size: MIN_FRAGMENT, base: round_trip, heartbeat_timeout }
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -113,9 +110,11 @@ impl Pacer {
     pub(crate) fn record(&mut self, took: Duration) {
         self.base = self.base.min(took);
         let queued = took - self.base;
-        let size = if queued < self.budget / 2 {
+        // A fragment may delay heartbeats by half of the time that their timeout leaves on this link.
+        let budget = self.heartbeat_timeout.saturating_sub(self.base) / 2;
+        let size = if queued < budget / 2 {
             self.size * 2
-        } else if queued < self.budget {
+        } else if queued < budget {
             self.size + self.size / 8
         } else {
             // Not by half: on a lossy link, most delays are retransmissions.
@@ -194,6 +193,21 @@ mod tests {
                 pacer.record(round_trip + Duration::from_secs_f64(pacer.size() as f64 / bytes_per_second));
                 assert!(round < 8 || expected.contains(&pacer.size()), "{}", pacer.size());
             }
+        }
+    }
+
+    #[test]
+    fn a_slow_first_answer_does_not_keep_fragments_small() {
+        let [round_trip, heartbeat_timeout] = [200, 800].map(Duration::from_millis);
+        let size_after = |first_answer: Duration| {
+            let mut pacer = Pacer::new(first_answer, heartbeat_timeout);
+            for _ in 0..50 {
+                pacer.record(round_trip + Duration::from_secs_f64(pacer.size() as f64 / 250e3));
+            }
+            pacer.size()
+        };
+        for first_answer in [600, 800, 2900].map(Duration::from_millis) {
+            assert!(size_after(first_answer) > size_after(round_trip) / 2, "{first_answer:?}");
         }
     }
 }
