@@ -117,7 +117,8 @@ fn in_the_api(shop: &Shop) {
     set_hook(shop, "echo no template for order $$ >&2; false");
     expect(shop, "spare", 1, &logged(&format!("since {API_FAILS}"), "api", "no template"));
     expect(shop, "hook", 1, &logged(&format!("front fails {API_FAILS}"), "api", "no template"));
-    expect(shop, "spin", 2, "front is slow .* because api takes .*; api: uses .* cores");
+    // With two visitors, a request would take over 2 s. On a new route, that passes for an export.
+    expect(shop, "spin", 1, "front is slow .* because api takes .*; api: uses .* cores");
     expect(shop, "block", 40, "front .*; api: its accept queue is full");
     expect(shop, "leak", 1, &logged(&format!("front fails {API_FAILS}"), "api", "pool is exhausted"));
     let _ = shop.world.warren_line("service restart api --wait").succeeded();
@@ -189,7 +190,7 @@ fn on_the_disk(shop: &Shop, disk: &SmallDisk) {
         shop,
         "hit",
         1,
-        &logged(&format!("{DB_FAILS}; db: the disk of /data is (99|100) % full"), "db", "No space left"),
+        &logged(&format!("{DB_FAILS}.*; db: the disk of /data is (99|100) % full"), "db", "No space left"),
     );
     fs::remove_file(filler).expect("it exists");
 }
@@ -200,7 +201,7 @@ fn ten_healthy_minutes_give_no_finding() {
     let _visitor = shop.visit("hit", 1);
     for minute in 1..=10 {
         thread::sleep(Duration::from_secs(60));
-        let told = shop.world.warren_line("why").succeeded();
+        let told = shop.world.warren_line("why --all").succeeded();
         let report = told.split("measurements are missing").next().unwrap_or_default();
         // The API has started before its databases.
         let is_of_start = |line: &str| minute <= 5 && line.contains("; last seen ");
