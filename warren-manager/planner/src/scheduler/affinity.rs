@@ -198,8 +198,11 @@ fn may_have_files<'a>(state: &'a State, container: &'a Container) -> Option<&'a 
 
 /// Returns the node of a waking container's predecessor. It has kept the image, so the wake-up needs no registry.
 fn has_slept_on<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
-    let is_waking = state.phase_of(&container.service) == ScalingPhase::Waking;
-    let node = predecessor(state, container).filter(|_| is_waking)?.node.as_ref()?;
+    // This comes first, because the search for a predecessor reads all containers of the service.
+    if state.phase_of(&container.service) != ScalingPhase::Waking {
+        return None;
+    }
+    let node = predecessor(state, container)?.node.as_ref()?;
     (!cannot_start_on(state, container, node)).then_some(node)
 }
 
