@@ -67,7 +67,7 @@ fn measure() -> Report {
     }
     let [local, filtered, remote] = [0, 1, 3].map(|path| few[path * LOADS.len()].quartiles[1]);
     let probes = own_shares[0].probes;
-    let headline = format!("{local:.2}, with {probes:.1} % of the CPU in the probes; {remote:.2}");
+    let headline = format!("{local:.2}, with {probes:.1} % of the CPU in eBPF; {remote:.2}");
     let others = format!("Docker: 1, with `br_netfilter` {:.2}; bare VXLAN: 1", local / filtered);
     Report::new([rates, profiles]).with_headline(headline, others)
 }
