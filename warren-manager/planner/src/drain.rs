@@ -7,22 +7,15 @@ use warren_manager_state::{
     ids::NodeId,
 };
 
-use crate::{
-    Standing,
-    plan::Moment,
-    scheduler::Placements,
-    view::{ServiceView, is_successor},
-};
+use crate::{Standing, plan::Moment, scheduler::Placements, view::ServiceView};
 
 /// Whether a node that is shutting down still has containers that are on their way to other nodes.
 pub fn has_moving(state: &State, node: &NodeId, standing: &dyn Fn(&NodeId) -> Standing, moment: Moment) -> bool {
     let is_moving = |container: &Container| {
         let Some(service) = state.service(&container.service) else { return false };
         // A service's containers move in turns, so one that finds no room or fails holds up the others.
-        let is_stuck = state.containers_of(&service.id).any(|other| {
-            let state = other.status.state;
-            state == ContainerState::Pending || (is_successor(other, container) && state.is_failure())
-        });
+        let is_stuck = state.containers_of(&service.id).any(|other| other.status.state == ContainerState::Pending)
+            || state.later_in_slot(container).any(|later| later.status.state.is_failure());
         !is_stuck && ServiceView::new(service, state, standing, moment).moves_for_shutdown(container)
     };
     let mut running = state.containers_on(node).filter(|container| !container.status.state.is_terminal());

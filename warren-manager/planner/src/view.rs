@@ -19,11 +19,6 @@ pub fn is_eligible(node: &Node, constraints: &[Constraint]) -> bool {
     node.availability != Availability::Drained && constraints.iter().all(|constraint| constraint.allows(node))
 }
 
-/// Whether a container was created later than another one of its service, in the same slot.
-pub(super) fn is_successor(later: &Container, earlier: &Container) -> bool {
-    (later.slot, &later.pinned) == (earlier.slot, &earlier.pinned) && later.creation_order() > earlier.creation_order()
-}
-
 /// Whether a container may have written to mounts that other nodes lack.
 fn may_have_data(container: &Container) -> bool {
     container.revision.spec.mounts.iter().any(|mount| match mount.r#type() {
@@ -141,8 +136,7 @@ impl<'a> ServiceView<'a> {
         }
         if !container.status.serves() {
             // The node has stopped waiting for the move. A successor that is starting goes on.
-            let mut others = self.state.containers_of(&self.service.id);
-            return others.any(|other| is_successor(other, container) && other.is_live() && other.node.is_some());
+            return self.state.later_in_slot(container).any(|later| later.is_live() && later.node.is_some());
         }
         !may_have_data(container)
             && !self.is_tied_to_node(container)

@@ -67,12 +67,7 @@ impl Assigned {
         };
         let node = state.node(container.node.as_ref()?)?;
         // A client may have woken its service before the delay was over.
-        let is_successor = |other: &Arc<Container>| {
-            (other.slot, &other.pinned) == (container.slot, &container.pinned)
-                && other.is_live()
-                && other.creation_order() > container.creation_order()
-        };
-        let is_replaced = || state.containers_of(&container.service).any(is_successor);
+        let is_replaced = || state.later_in_slot(container).any(|later| later.is_live());
         let may_restart = has_it && !is_replaced() && node.can_run(container.stack(), &container.revision.spec);
         let service = state.service(&container.service).filter(|_| may_restart && !has_lost_port(state, container))?;
         reconciler::next_try(service, container, moment)

@@ -529,16 +529,31 @@ impl State {
         ids.filter_map(|(_, id)| self.containers.get(id))
     }
 
-    /// Returns the containers of a slot that should run and have not ended: one, or two while one replaces the other.
-    fn live_in_slot(&self, container: &Container) -> impl Iterator<Item = &ContainerId> {
+    /// Returns all stored containers of this one's slot, including those that have ended. The service's other containers
+    /// are not read, so this may be called for each of them.
+    pub fn containers_in_slot<'a>(
+        &'a self,
+        container: &Container,
+    ) -> impl Iterator<Item = &'a Arc<Container>> + use<'a> {
         let key = slot_key(container);
         let first = (key.clone(), ContainerId::from(""));
-        self.live.range(first..).take_while(move |(slot, _)| *slot == key).map(|(_, id)| id)
+        let ids = self.by_slot.range(first..).take_while(move |(slot, _)| *slot == key);
+        ids.filter_map(|(_, id)| self.containers.get(id))
+    }
+
+    /// Returns the containers that were created in a container's slot after it, including those that have ended.
+    pub fn later_in_slot<'a>(&'a self, container: &'a Container) -> impl Iterator<Item = &'a Arc<Container>> {
+        self.containers_in_slot(container).filter(|other| other.creation_order() > container.creation_order())
+    }
+
+    /// Returns the containers of a slot that should run and have not ended: one, or two while one replaces the other.
+    fn live_in_slot(&self, container: &Container) -> impl Iterator<Item = &Arc<Container>> {
+        self.containers_in_slot(container).filter(|other| other.is_live())
     }
 
     /// Whether a container's slot has a live container of a later revision.
     pub fn has_successor(&self, container: &Container) -> bool {
-        self.live_in_slot(container).any(|id| self.containers[id].revision.number > container.revision.number)
+        self.live_in_slot(container).any(|live| live.revision.number > container.revision.number)
     }
 
     /// Returns the `traceparent` of the call that caused a container's start: the call that created or updated the
@@ -615,8 +630,7 @@ impl State {
     fn add_to_slot(&mut self, container: Container, beside: Option<&ContainerId>) -> Result<(), Rejection> {
         let new = self.active_deployment(&container.service).filter(|it| it.keeps_old()).map(|it| it.to);
         let is_new = |it: &Container| Some(it.revision.number) == new;
-        let competes =
-            |live: &ContainerId| Some(live) != beside && is_new(&self.containers[live]) == is_new(&container);
+        let competes = |live: &Arc<Container>| Some(&live.id) != beside && is_new(live) == is_new(&container);
         if self.live_in_slot(&container).any(competes) || self.containers.contains_key(&container.id) {
             return Err(conflict(&container));
         }
@@ -737,12 +751,7 @@ impl State {
             self.by_node.insert((node.clone(), id.clone()));
             self.node_revisions.insert(node.clone(), self.revision);
         }
-        let key = (slot_key(&container), id.clone());
-        if container.is_live() {
-            self.live.insert(key);
-        } else {
-            self.live.remove(&key);
-        }
+        self.by_slot.insert((slot_key(&container), id.clone()));
         let container = Arc::new(container);
         self.by_service.insert((container.service.clone(), id.clone()), Arc::clone(&container));
         if let Some(old) = self.containers.insert(id, Arc::clone(&container)) {
@@ -759,7 +768,7 @@ impl State {
             self.node_revisions.insert(node.clone(), self.revision);
         }
         self.by_service.remove(&(container.service.clone(), id.clone()));
-        self.live.remove(&(slot_key(&container), id.clone()));
+        self.by_slot.remove(&(slot_key(&container), id.clone()));
         self.dequeue(&container);
         self.count_user(&container.revision, false);
         self.remember(ContainerChange::Deleted(id.clone(), container.service.clone(), container.stack().clone()));

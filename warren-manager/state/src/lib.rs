@@ -237,6 +237,8 @@ pub struct State {
     #[serde(skip)]
     by_service: OrdMap<(ServiceId, ContainerId), Arc<Container>>,
     #[serde(skip)]
+    by_slot: OrdSet<(SlotKey, ContainerId)>,
+    #[serde(skip)]
     by_node: OrdSet<(NodeId, ContainerId)>,
     #[serde(skip)]
     active_deployments: OrdMap<ServiceId, Arc<Deployment>>,
@@ -245,9 +247,6 @@ pub struct State {
     /// Number of containers that use each revision.
     #[serde(skip)]
     users: OrdMap<(ServiceId, u64), usize>,
-    /// Containers of each slot that should run and have not ended.
-    #[serde(skip)]
-    live: OrdSet<(SlotKey, ContainerId)>,
     /// Containers that should run and are not assigned to a node yet.
     #[serde(skip)]
     waiting: OrdSet<ContainerId>,

@@ -12,6 +12,7 @@ use warren_manager::{
     },
 };
 use warren_proto::v1::{self, service_spec};
+use warren_spec::PROJECT_LABEL;
 
 use super::{CONTAINERS, NODES};
 use crate::{
@@ -39,15 +40,36 @@ fn node(number: usize) -> warren_manager::state::Node {
     }
 }
 
-fn service(number: u32, replicas: u32, environment: usize) -> Service {
+/// Returns a spec without name and mode, whose environment has this many bytes.
+fn template(environment: usize) -> v1::ServiceSpec {
     let reservations = Some(v1::ResourceAmounts { cpu_millis: 10, memory_bytes: 1 << 20 });
     let env = [("TEXT".to_owned(), "x".repeat(environment))].into();
-    let spec = v1::ServiceSpec {
-        name: format!("s{number:05}"),
-        mode: Some(service_spec::Mode::Replicated(v1::Replicated { replicas: replicas.into() })),
+    v1::ServiceSpec {
         container: Some(v1::ContainerSpec { image: "demo".to_owned(), env, ..Default::default() }),
         resources: Some(v1::Resources { reservations, limits: None }),
         ..Default::default()
+    }
+}
+
+/// Like [`template`], for a Compose service that mounts `.:/code`. Each of its containers looks for what an earlier one
+/// of its slot has left on a node.
+fn compose_template() -> v1::ServiceSpec {
+    let mut spec = template(0);
+    spec.labels.insert(PROJECT_LABEL.to_owned(), "bench".to_owned());
+    spec.container.get_or_insert_default().mounts.push(v1::Mount {
+        r#type: v1::MountType::Files.into(),
+        source: ".".to_owned(),
+        target: "/code".to_owned(),
+        ..Default::default()
+    });
+    spec
+}
+
+fn service(number: u32, replicas: u32, template: &v1::ServiceSpec) -> Service {
+    let spec = v1::ServiceSpec {
+        name: format!("s{number:05}"),
+        mode: Some(service_spec::Mode::Replicated(v1::Replicated { replicas: replicas.into() })),
+        ..template.clone()
     };
     Service {
         id: format!("s{number:05}").as_str().into(),
@@ -63,7 +85,7 @@ fn service(number: u32, replicas: u32, environment: usize) -> Service {
 }
 
 /// Builds a cluster with nodes, services and pending containers.
-fn waiting(services: u32, replicas: u32, environment: usize) -> State {
+fn waiting(services: u32, replicas: u32, template: &v1::ServiceSpec) -> State {
     let mut state = State::default();
     let cluster = Cluster {
         id: "bench".to_owned(),
@@ -76,7 +98,7 @@ fn waiting(services: u32, replicas: u32, environment: usize) -> State {
     let mut changes = vec![Change::CreateCluster(Box::new(cluster)), Change::RaiseSchema(SCHEMA)];
     changes.extend((0..NODES).map(|number| Change::PutNode(Box::new(node(number)))));
     for number in 0..services {
-        let made = service(number, replicas, environment);
+        let made = service(number, replicas, template);
         changes.extend((1..=replicas).map(|slot| {
             Change::Create(NewContainer {
                 id: ContainerId::from(format!("c{number:05}-{slot:06}")),
@@ -98,8 +120,8 @@ fn waiting(services: u32, replicas: u32, environment: usize) -> State {
 
 /// Measures scheduling decisions alone, without committing them.
 pub(super) fn placements() -> Table {
-    let rate = |services, replicas| {
-        let state = waiting(services, replicas, 0);
+    let rate = |services, replicas, template| {
+        let state = waiting(services, replicas, &template);
         let mut rates: Vec<_> = (0..5)
             .map(|_| {
                 let began = Instant::now();
@@ -110,11 +132,14 @@ pub(super) fn placements() -> Table {
             .collect();
         median(&mut rates)
     };
-    let (one, distinct) = (rate(1, CONTAINERS), rate(DISTINCT_SERVICES, 1));
+    let one = rate(1, CONTAINERS, template(0));
+    let with_files = rate(1, CONTAINERS, compose_template());
+    let distinct = rate(DISTINCT_SERVICES, 1, template(0));
 
     let title = format!("the scheduler alone, with {NODES} nodes; median of 5");
     let mut table = Table::new("scale", &title, &["containers assigned"]);
     table.row(&format!("one service with {} containers", count(CONTAINERS.into())), [per_second(one)]);
+    table.row("the same as a Compose service that can write to its project's files", [per_second(with_files)]);
     table.row(&format!("{} services with one container each", count(DISTINCT_SERVICES.into())), [per_second(distinct)]);
     table
 }
@@ -123,7 +148,7 @@ pub(super) fn placements() -> Table {
 pub(super) fn snapshot() -> Table {
     const SIZE: u32 = 10_000;
     const ENVIRONMENT: usize = 100 << 10;
-    let bytes = waiting(1, SIZE, ENVIRONMENT).to_bytes().expect("a snapshot");
+    let bytes = waiting(1, SIZE, &template(ENVIRONMENT)).to_bytes().expect("a snapshot");
     let mut restored: Vec<_> = (0..5)
         .map(|_| {
             let began = Instant::now();

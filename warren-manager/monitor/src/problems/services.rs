@@ -112,9 +112,7 @@ pub fn is_down(problem: &Problem) -> bool {
 /// Whether the latest failure in a container's slot is that of one that ran and left no exit code, as when its machine
 /// restarts. That is no reason to doubt the application.
 fn follows_reboot(container: &Container, state: &State) -> bool {
-    let is_in_slot = |other: &Container| other.slot == container.slot && other.pinned == container.pinned;
-    let failed =
-        state.containers_of(&container.service).filter(|other| is_in_slot(other) && other.status.state.is_failure());
+    let failed = state.containers_in_slot(container).filter(|other| other.status.state.is_failure());
     let latest = failed.max_by_key(|failed| failed.creation_order());
     latest.is_some_and(|latest| latest.status.started_at.is_some() && latest.status.exit_code.is_none())
 }

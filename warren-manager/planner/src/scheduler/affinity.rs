@@ -117,10 +117,9 @@ impl Round {
 
 fn cannot_start_on(state: &State, container: &Container, node: &NodeId) -> bool {
     let is_alike = |other: &&Arc<Container>| {
-        (&other.service, other.slot, other.revision.number)
-            == (&container.service, container.slot, container.revision.number)
+        other.node.as_ref() == Some(node) && other.revision.number == container.revision.number
     };
-    let last = || state.containers_on(node).filter(is_alike).max_by_key(|other| other.creation_order());
+    let last = || state.containers_in_slot(container).filter(is_alike).max_by_key(|other| other.creation_order());
     container.failures >= MAX_FAILURES && last().is_some_and(|last| last.status.started_at.is_none())
 }
 
@@ -157,7 +156,7 @@ fn written_for<'a>(state: &'a State, container: &'a Container, wanted: &Wanted) 
 fn has_root<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
     container.root.as_ref().filter(|root| **root != container.id)?;
     let earlier =
-        state.containers_of(&container.service).filter(|other| other.root == container.root && other.node.is_some());
+        state.containers_in_slot(container).filter(|other| other.root == container.root && other.node.is_some());
     earlier.max_by_key(|other| other.creation_order()).filter(|last| last.status.started_at.is_some())?.node.as_ref()
 }
 
@@ -198,7 +197,6 @@ fn may_have_files<'a>(state: &'a State, container: &'a Container) -> Option<&'a 
 
 /// Returns the node of a waking container's predecessor. It has kept the image, so the wake-up needs no registry.
 fn has_slept_on<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
-    // This comes first, because the search for a predecessor reads all containers of the service.
     if state.phase_of(&container.service) != ScalingPhase::Waking {
         return None;
     }
@@ -208,6 +206,6 @@ fn has_slept_on<'a>(state: &'a State, container: &'a Container) -> Option<&'a No
 
 /// Returns the latest container of a slot that has started.
 fn predecessor<'a>(state: &'a State, container: &'a Container) -> Option<&'a Arc<Container>> {
-    let of_slot = state.containers_of(&container.service).filter(|other| other.slot == container.slot);
-    of_slot.filter(|other| other.status.started_at.is_some()).max_by_key(|other| other.creation_order())
+    let started = state.containers_in_slot(container).filter(|other| other.status.started_at.is_some());
+    started.max_by_key(|other| other.creation_order())
 }

@@ -23,7 +23,7 @@ impl State {
         if self.restore_for(new).is_some_and(|restore| restore.replaces != restore.mount.key()) {
             return Some(new.id.clone());
         }
-        let alike = self.containers_of(&new.service).filter(|other| is_alike(other, new));
+        let alike = self.containers_in_slot(new).filter(|other| other.revision.number == new.revision.number);
         let restarted = alike.max_by_key(|other| other.creation_order()).filter(|last| last.status.state.is_terminal());
         restarted.and_then(|last| last.root.clone()).or_else(|| Some(new.id.clone()))
     }
@@ -47,16 +47,11 @@ impl State {
 
     /// Whether a container was stopped, and no later one that could take over its root has got a node.
     fn awaits_successor(&self, container: &Container) -> bool {
-        let is_successor = |other: &Container| {
-            is_alike(other, container) && other.creation_order() > container.creation_order() && other.node.is_some()
-        };
+        let is_successor =
+            |later: &Container| later.revision.number == container.revision.number && later.node.is_some();
         container.status.state == ContainerState::Shutdown
-            && !self.containers_of(&container.service).any(|other| is_successor(other))
+            && !self.later_in_slot(container).any(|later| is_successor(later))
     }
-}
-
-fn is_alike(one: &Container, other: &Container) -> bool {
-    (one.slot, &one.pinned, one.revision.number) == (other.slot, &other.pinned, other.revision.number)
 }
 
 fn has_ended_by_itself(container: &Container) -> bool {

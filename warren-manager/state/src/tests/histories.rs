@@ -545,6 +545,7 @@ proptest! {
         prop_assert_eq!(one.to_bytes().expect("bytes"), two.to_bytes().expect("bytes"));
         // The indexes match the tables.
         for state in [&one, &two] {
+            prop_assert_eq!(state.by_slot.len(), state.containers().count(), "a slot lists a deleted container");
             let subnets: BTreeSet<_> = state.nodes().map(|node| node.subnet_index).collect();
             prop_assert_eq!(subnets.len(), state.nodes().count(), "two nodes have one subnet");
             let addresses: BTreeSet<_> = state.services().map(|service| service.virtual_index).collect();
@@ -566,6 +567,9 @@ proptest! {
             }
             for container in state.containers() {
                 prop_assert_eq!(container.stack(), &stack_of(container.service.as_str()));
+                let of_service = state.containers_of(&container.service);
+                let in_slot = of_service.filter(|c| c.slot == container.slot && c.pinned == container.pinned);
+                prop_assert_eq!(state.containers_in_slot(container).collect::<Vec<_>>(), in_slot.collect::<Vec<_>>());
             }
             let objects: BTreeSet<_> = state.stacks().into_values().flatten().map(Object::id).collect();
             prop_assert!(state.applied.iter().all(|id| objects.contains(id.as_str())), "a mark outlives its object");
