@@ -86,7 +86,7 @@ struct Track {
     confirmed_at: Option<Duration>,
     /// Until when anything but its containers' own clients keeps the service awake.
     needed_until: Duration,
-    /// Since when a client has waited for a container. This outlasts the stages.
+    /// Since when a client, or another call, has waited for a container. This outlasts the stages.
     called_at: Option<Duration>,
     /// Since when a container has been due, but not ready. After `WAKE_TIMEOUT`, clients are refused.
     unready_since: Duration,
@@ -150,7 +150,7 @@ impl<'a> ServiceRound<'a> {
         if matches!(self.scaling.phase, ScalingPhase::Awake | ScalingPhase::FallingAsleep) {
             track.awake_at = self.observed.uptime;
         }
-        self.await_clients(track);
+        self.postpone_sleep(track);
 
         let step = match self.scaling.phase {
             ScalingPhase::Awake | ScalingPhase::Unspecified => {

@@ -21,15 +21,16 @@ const USUAL_START: Duration = Duration::from_secs(10);
 
 impl<'a> ServiceRound<'a> {
     /// Keeps the service awake for the next SYN of a client that has waited. Its kernel doubles the pause between them, so
-    /// that comes within as long again.
-    pub(super) fn await_clients(&self, track: &mut Track) {
+    /// that comes within as long again. The service is kept for [`WAKE_TIMEOUT`] at most.
+    pub(super) fn postpone_sleep(&self, track: &mut Track) {
         let uptime = self.observed.uptime;
         if self.observed.calls.contains_key(&self.service.id) {
             track.called_at.get_or_insert(uptime);
         }
-        if let Some(called_at) =
-            track.called_at.take_if(|_| self.scaling.phase == ScalingPhase::Awake && self.answers())
-        {
+
+        // A service that still refuses clients is about to change its stage, which would reset `needed_until`.
+        let takes_clients = self.scaling.phase == ScalingPhase::Awake && self.scaling.refusal.is_none();
+        if let Some(called_at) = track.called_at.take_if(|_| takes_clients && self.answers()) {
             track.needed_until = track.needed_until.max(uptime + (uptime - called_at).min(WAKE_TIMEOUT));
         }
     }

@@ -118,7 +118,9 @@ fn a_service_that_has_completed_sleeps_and_one_that_has_failed_does_not() {
 #[test]
 fn it_stays_awake_for_as_long_as_its_client_has_waited() {
     let fail = |host: &mut Host| host.end_container(ContainerState::Failed);
-    for (end, waited) in [(Host::fall_asleep as fn(&mut Host), 3), (Host::fall_asleep, 40), (fail, 40)] {
+    let sleep: fn(&mut Host) = Host::fall_asleep;
+    // After a minute new clients are refused, but the earlier ones go on waiting.
+    for (end, waited, held) in [(sleep, 3, 3), (sleep, 40, 40), (fail, 40, 40), (sleep, 70, 60), (fail, 70, 60)] {
         for condition in [v1::RestartCondition::Never, v1::RestartCondition::Any] {
             let mut host = Host::new(|web| web.spec.restart.set_condition(condition));
             end(&mut host);
@@ -132,7 +134,7 @@ fn it_stays_awake_for_as_long_as_its_client_has_waited() {
             let ready_at = host.leader.seconds;
             host.fall_asleep();
             let beyond_idle_after = host.leader.seconds - ready_at - 30;
-            assert!((waited..waited + 8).contains(&beyond_idle_after), "{condition:?} {waited}: {beyond_idle_after}");
+            assert!((held..held + 8).contains(&beyond_idle_after), "{condition:?} {waited}: {beyond_idle_after}");
         }
     }
 }
