@@ -95,6 +95,25 @@ fn restic_of(daemon: &Process, command: &str) -> String {
     until("restic runs", || find().lines().next().map(str::to_owned))
 }
 
+/// A restic that is stopped until this is dropped. While stopped, it would outlive its agent and the test.
+#[must_use]
+struct HungRestic(String);
+
+impl Drop for HungRestic {
+    fn drop(&mut self) {
+        // The agent may have killed it.
+        let _ = run("kill", &["-CONT", &self.0]);
+    }
+}
+
+/// Stops the agent's restic with this command.
+fn hang(world: &World, command: &str) -> HungRestic {
+    until("restic is stopped", || {
+        let restic = restic_of(world.agent.as_ref()?, command);
+        (run("kill", &["-STOP", &restic]).code == 0).then(|| HungRestic(restic))
+    })
+}
+
 #[test]
 fn a_stack_is_backed_up_at_one_moment_and_restored() {
     let world = World::with_warren("backup");

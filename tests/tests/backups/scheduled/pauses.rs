@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf, process::Command};
 use rustix::process::Signal;
 use warren_tests::{Cli as _, Process, World, find, run, until};
 
-use super::{Project, error, restic_of};
+use super::{Project, error, hang, restic_of};
 use crate::scaling::wait_asleep;
 
 /// Its large file is read in each pause, which so lasts long enough to be interfered with.
@@ -252,7 +252,7 @@ fn a_stop_ends_at_its_limit_without_a_leader() {
 
     let _ = world.warren_line("backup run").succeeded();
     until("it is stopped", || (!first.exists()).then_some(()));
-    let _ = run("kill", &["-STOP", &restic_of(world.agent.as_ref().expect("it runs"), "backup")]).succeeded();
+    let _backup = hang(&world, "backup");
     until("its successor waits on the node", || {
         world.warren_line("service ps shop/db").stdout.contains("waits for a backup").then_some(())
     });

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use warren_tests::{Cli as _, Disk, World, run, until};
+use warren_tests::{Cli as _, Disk, World, until};
 
-use super::{Project, error, restic_of};
+use super::{Project, error, hang};
 
 /// Each service has a snapshot of its own, and notes what it finds when it starts.
 const TWO_SERVICES: &str = r"
@@ -37,14 +37,6 @@ fn notes(world: &World, stack: &str) -> [String; 2] {
     ["one", "two"].map(|name| read(name).expect("readable"))
 }
 
-/// Stops the agent's restic with this command, and returns its process id.
-fn hang(world: &World, command: &str) -> String {
-    until("restic is stopped", || {
-        let restic = restic_of(world.agent.as_ref()?, command);
-        (run("kill", &["-STOP", &restic]).code == 0).then_some(restic)
-    })
-}
-
 #[test]
 fn a_backup_waits_for_a_restore_which_goes_before_a_backup_that_hangs() {
     let world = World::with_warren("backup-turns");
@@ -54,14 +46,14 @@ fn a_backup_waits_for_a_restore_which_goes_before_a_backup_that_hangs() {
     let _ = project.backup("run").succeeded();
     let refusal = project.warren_line("volume backup shop/one one.tar").failed(1);
     assert!(refusal.contains("is being restored"), "{refusal}");
-    let _ = run("kill", &["-CONT", &restic]).succeeded();
+    drop(restic);
     assert_eq!(project.last_backup()["state"], "BACKUP_STATE_SUCCEEDED");
     let _ = project.backup("restore --stack copy --from shop --wait").succeeded();
     assert_eq!([notes(&world, "shop"), notes(&world, "copy")], [["first"; 2]; 2]);
 
     write_notes(&world, "third");
     let _ = project.backup("run --stack shop").succeeded();
-    hang(&world, "backup");
+    let _backup = hang(&world, "backup");
     let restore = project.backup("restore --stack shop --force --wait");
     assert!(restore.code == 0 && restore.stderr.contains("backup was cut short"), "{restore:?}");
     assert_eq!(notes(&world, "shop"), ["first"; 2]);
@@ -103,12 +95,12 @@ fn backups_and_restores_can_be_cancelled() {
     let world = World::with_warren("backup-cancel");
     let project = backed_up(&world);
     let _ = project.backup("run").succeeded();
-    hang(&world, "backup");
+    let _backup = hang(&world, "backup");
     assert!(error(project.backup("cancel --stack shop"), 1).contains("for other stacks too"));
     assert!(project.backup("cancel").succeeded().contains("it was cancelled"));
 
     let _ = project.backup("restore --stack shop --force").succeeded();
-    hang(&world, "restore");
+    let _restore = hang(&world, "restore");
     assert_eq!(project.backup("cancel").succeeded(), "no backup is running\n");
     assert!(project.backup("cancel --restore").succeeded().contains("no volume was changed"));
     assert_eq!(notes(&world, "shop"), ["second"; 2]);
