@@ -94,8 +94,9 @@ fn any_service() -> impl Strategy<Value = Service> {
         let sleeping = v1::Autoscale { min_replicas: Some(0), max_replicas: Some(2), ..Default::default() };
         made.spec.autoscale = (port == 0 && replicas > 0).then_some(sleeping);
         if id == "s1" && replicas == 0 {
-            let spec =
-                v1::ServiceSpec { job: Some(v1::JobConfig::default()), ports: Vec::new(), ..made.spec.to_proto() };
+            // The API refuses ports and a restart policy for a job.
+            let job = Some(v1::JobConfig::default());
+            let spec = v1::ServiceSpec { job, ports: Vec::new(), restart: None, ..made.spec.to_proto() };
             (made.id, made.spec) = ("j1".into(), spec.try_into().expect("a valid spec"));
         }
         made
