@@ -38,7 +38,7 @@ spec:
       containers:
         - name: agent
           # `cargo xtask dist` builds this image; push it to a registry of yours.
-          image: localhost/warren-agent:0.3.0
+          image: localhost/warren-agent:0.4.0
           imagePullPolicy: IfNotPresent
           # If the probes cannot be loaded, the pod reports the reason in its metrics, and tries again after ten minutes.
           args: [observe, --hostname, $(NODE_NAME), --exit-delay-s=600, --metrics-lean, --kubernetes-peers=api]

@@ -55,7 +55,7 @@ use schedule::SnapshotSchedule;
 use sent::{MAX_PART, SentTelemetry};
 
 /// The latest schema whose fields of containers, and steps of transfers, this agent knows.
-const SCHEMA: u32 = 20;
+const SCHEMA: u32 = 21;
 
 /// Settings and components of the session.
 pub struct Options {

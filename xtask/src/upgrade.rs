@@ -15,10 +15,10 @@ use crate::{
 };
 
 /// The commit of the latest release.
-pub(crate) const LATEST_RELEASE: &str = "e4a45f6c";
+pub(crate) const LATEST_RELEASE: &str = "8b0f8f6b";
 /// The releases from which `cargo xtask test --all` upgrades. The earlier ones have the leaders that the CLI's module
 /// `compat` is for.
-pub(crate) const TESTED_RELEASES: [&str; 4] = [LATEST_RELEASE, "a7b61abe", "7c1a21c4", "7d7bbf7"];
+pub(crate) const TESTED_RELEASES: [&str; 5] = [LATEST_RELEASE, "e4a45f6c", "a7b61abe", "7c1a21c4", "7d7bbf7"];
 /// In the name of each test that starts the earlier programs. Some are also in `features`, with the current ones.
 pub(crate) const TESTS: &str = "upgrade::";
 /// Environment variable that tells the tests where the earlier programs are.

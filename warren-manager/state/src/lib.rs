@@ -283,7 +283,9 @@ impl Default for Schema {
 }
 
 /// Newest schema of states and transactions.
-pub const SCHEMA: u32 = SCHEMA_20;
+pub const SCHEMA: u32 = SCHEMA_21;
+/// Schema of all state that no release has yet.
+pub const SCHEMA_21: u32 = 21;
 /// Schema of the release 0.3.0: probation of deployments, uptime checks, notifiers without log lines, followed
 /// branches and tags, and sessions.
 pub const SCHEMA_20: u32 = 20;

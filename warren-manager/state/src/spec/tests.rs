@@ -4,7 +4,7 @@ use warren_spec::Stack;
 
 use super::*;
 use crate::{
-    Certification, Change, Expected, Ingress, SCHEMA, SCHEMA_19, Service,
+    Certification, Change, Expected, Ingress, SCHEMA, SCHEMA_20, Service,
     clock::Timestamp,
     fixtures::{apply, founded, full_spec, service},
     services::differences,
@@ -57,7 +57,7 @@ fn no_field_is_added_to_a_released_schema() {
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/warren/v1")).expect("a directory");
     let text: String = files.map(|file| std::fs::read_to_string(file.expect("a file").path()).expect("text")).collect();
     let schemas = text.split("since) = ").filter_map(|rest| rest.split([']', ',']).next()?.parse::<u32>().ok());
-    assert_eq!(schemas.filter(|schema| *schema <= SCHEMA_19).count(), 319, "a new field needs an unreleased schema");
+    assert_eq!(schemas.filter(|schema| *schema <= SCHEMA_20).count(), 330, "a new field needs an unreleased schema");
 }
 
 #[test]
