@@ -132,6 +132,25 @@ fn sleeping_services_and_backups_of_mounts_of_schema_19_are_readable() {
     assert_prints_what_the_release_did(19, &["service inspect blog"]);
 }
 
+/// The fixture has the same but for the incident, and adds deployments on probation, uptime checks, a followed branch,
+/// followed tags, identity providers and sessions. Probations and sessions expire, so they are only read.
+#[test]
+fn probations_followed_sources_and_sign_on_of_schema_20_are_readable() {
+    let commands = [
+        "service inspect blog",
+        "service inspect api",
+        "service inspect front",
+        "ingress ls",
+        "stack inspect site",
+        "stack history site",
+        "sso inspect",
+        // These two follow their tags, and are in the stack `default`.
+        "service inspect 66gctsiljc4rxl9qayxoy2jun",
+        "service inspect agh70u837qfzazkkcuv01v39c",
+    ];
+    assert_prints_what_the_release_did(20, &commands);
+}
+
 fn assert_prints_what_the_release_did(released_schema: u32, further_commands: &[&str]) {
     let world = World::empty("released");
     let mut manager = Manager::new(&world, "m1");
