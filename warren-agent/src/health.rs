@@ -24,7 +24,7 @@ pub(crate) use image::resolve;
 use output::Outputs;
 pub(crate) use pauses::Pauses;
 pub(crate) use probe::any_certificate;
-use probe::{HealthProbe, KINDS, kind, own_address};
+use probe::{CheckFailure, HealthProbe, KINDS, kind, own_address};
 pub(crate) use tracker::Health;
 use tracker::Tracker;
 
@@ -96,12 +96,18 @@ impl Checks {
         timeout: Duration,
         cancelled: &CancellationToken,
     ) -> Result<(), String> {
-        probe::exec(containerd, container, command, timeout, Some(&self.outputs), || (), cancelled).await
+        let ran = probe::exec(containerd, container, command, timeout, Some(&self.outputs), || (), cancelled).await;
+        ran.map_err(|failure| failure.why)
     }
 
     /// Checks a container periodically. Calls `changed` with its health and the reason whenever that changes, until
-    /// `changed` returns false.
-    pub(crate) async fn watch(self, subject: CheckedContainer, mut changed: impl FnMut(Health, String) -> bool) {
+    /// `changed` returns false. `startup` returns how far the container has got with its start.
+    pub(crate) async fn watch(
+        self,
+        subject: CheckedContainer,
+        startup: impl Fn() -> v1::Startup,
+        mut changed: impl FnMut(Health, String) -> bool,
+    ) {
         let duration = |wire: Option<pbjson_types::Duration>, otherwise| {
             wire.and_then(|wire| Duration::try_from(wire).ok()).filter(|d| !d.is_zero()).unwrap_or(otherwise)
         };
@@ -131,8 +137,11 @@ impl Checks {
                 tokio::time::sleep(interval).await;
                 continue;
             }
-            let now = tracker.on(result.is_ok(), began.elapsed());
-            let why = result.err().unwrap_or_default();
+            let now = match &result {
+                Err(failure) if is_excused_by_start(failure, &startup()) => None,
+                _ => tracker.on(result.is_ok(), began.elapsed()),
+            };
+            let why = result.err().map(|failure| failure.why).unwrap_or_default();
             // Report why a starting container fails its checks before it counts as unhealthy.
             let is_reported = reported
                 .as_ref()
@@ -158,7 +167,7 @@ impl Checks {
         }
     }
 
-    async fn check(&self, probe: &HealthProbe, tracker: &Tracker) -> Result<(), String> {
+    async fn check(&self, probe: &HealthProbe, tracker: &Tracker) -> Result<(), CheckFailure> {
         let is_exec = matches!(probe.check, Check::Exec(_) | Check::Image(_));
         let execs = if tracker.health() == Health::Healthy { &self.routine_execs } else { &self.urgent_execs };
         // The semaphore is never closed.
@@ -174,4 +183,11 @@ impl Checks {
         self.metrics.record(kind(&probe.check), result.is_ok(), began.elapsed());
         result
     }
+}
+
+/// Whether a failed check says nothing against a container, because that is still starting.
+fn is_excused_by_start(failure: &CheckFailure, startup: &v1::Startup) -> bool {
+    // An entrypoint may install the check's program, but not after the application has begun to listen.
+    let will_never_pass = failure.lacks_program && !startup.listened_ports.is_empty();
+    startup.is_starting && !will_never_pass
 }

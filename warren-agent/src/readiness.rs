@@ -6,6 +6,7 @@
 //! network namespace. That also covers sockets that are older than the probes, and nodes without probes.
 
 mod settling;
+mod start;
 
 use std::{
     collections::BTreeSet,
@@ -18,12 +19,13 @@ use tokio::sync::Notify;
 use warren_proto::v1::{self, ReadinessCondition};
 
 use self::settling::Settling;
+pub(crate) use self::start::{Expectation, Start};
 use crate::{
     cgroup,
     network::{Listener, listeners},
 };
 
-/// Default time that a container may run without listening.
+/// Default time that a container may run without listening. It does not end while the container is starting.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between checks without a reported change, on nodes with probes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -195,6 +197,10 @@ pub(crate) struct WatchedContainer {
     pub(crate) addresses: Vec<IpAddr>,
     /// The conditions for it to be ready.
     pub(crate) wanted: Criteria,
+    /// How far it has got with its start.
+    pub(crate) start: Start,
+    /// How long it has run when the watch begins.
+    pub(crate) age: Duration,
     /// Whether it was ready before the agent's restart.
     pub(crate) was_ready: bool,
     /// Whether probes report changes of its listeners.
@@ -202,8 +208,9 @@ pub(crate) struct WatchedContainer {
 }
 
 impl WatchedContainer {
-    /// Watches the container's readiness and calls `changed` with every new value. `health` returns the latest result
-    /// of the container's health check. `hint` is notified when that or the container's listeners have changed.
+    /// Watches the container's readiness and its start, and calls `report` after each look. `health` returns the
+    /// latest result of the container's health check. `hint` is notified when that or the container's listeners have
+    /// changed.
     ///
     /// Returns only if the container has not been listening, or not passed a health check, for longer than its timeout,
     /// with the reason.
@@ -211,19 +218,30 @@ impl WatchedContainer {
         mut self,
         hint: Arc<Notify>,
         health: impl Fn() -> v1::Health,
-        changed: impl Fn(v1::Readiness),
+        expectation: impl Fn() -> Expectation,
+        mut report: impl FnMut(v1::Readiness, &v1::Startup),
     ) -> String {
-        let mut known = self.wanted.is_immediate().then(|| self.wanted.at_start());
-        self.wanted.settling.take_if(|_| self.was_ready);
+        if self.was_ready {
+            self.wanted.settling = None;
+            self.start.end();
+        }
         let began = Instant::now();
         let mut silent_since = began;
         let mut checks = RECHECK_DELAYS.len();
         loop {
-            let Some(found) = self.read_listeners().await else {
+            let Some(mut found) = self.read_listeners(began.elapsed()).await else {
                 // The listeners cannot be read, for example for lack of memory: keep the last state.
                 tokio::time::sleep(READY_POLL_INTERVAL).await;
                 continue;
             };
+            let expected = expectation();
+            self.start.note_ports(&found, began.elapsed());
+            let starts_within = self.start.advance(&expected, &found, health(), self.age + began.elapsed());
+            if self.ignores_listeners() {
+                // They were read only for the start.
+                found.clear();
+            }
+
             let settles_in = self.wanted.settle(&found, began.elapsed());
             let mut readiness = self.wanted.assess(&found, &self.addresses, health());
             let is_unproven = self.wanted.must_pass && health() == v1::Health::Starting;
@@ -233,8 +251,12 @@ impl WatchedContainer {
             };
             if missing.is_empty() || settles_in.is_some() {
                 silent_since = Instant::now();
-            } else if silent_since.elapsed() >= self.wanted.timeout {
-                return format!("{missing} after {} s", self.wanted.timeout.as_secs());
+            } else if silent_since.elapsed() >= self.wanted.timeout && starts_within.is_none() {
+                return format!("{missing} after {} s", silent_since.elapsed().as_secs());
+            }
+
+            if (readiness.ipv4 || readiness.ipv6) && !self.start.admit(&expected) {
+                readiness = v1::Readiness { message: self.wanted.what_is_missing(&found), ..Default::default() };
             }
             let is_ready = readiness.ipv4 || readiness.ipv6;
             if is_ready
@@ -243,18 +265,18 @@ impl WatchedContainer {
             {
                 readiness.message = self.wanted.what_is_missing(&found);
             }
-            if known.as_ref() != Some(&readiness) {
-                known = Some(readiness.clone());
-                changed(readiness);
-            }
+            report(readiness, self.start.status());
+
+            let awaits_listeners = self.wanted.needs_listeners() || starts_within.is_some();
             let pause = match RECHECK_DELAYS.get(checks) {
                 Some(pause) => *pause,
-                None if self.is_probed || !self.wanted.needs_listeners() => RESYNC_INTERVAL,
+                None if self.is_probed || !awaits_listeners => RESYNC_INTERVAL,
                 None if is_ready => READY_POLL_INTERVAL,
                 None => POLL_INTERVAL,
             };
             // Do not sleep beyond the timeout.
-            let left = settles_in.unwrap_or(self.wanted.timeout.saturating_sub(silent_since.elapsed()));
+            let next_end = [settles_in, starts_within].into_iter().flatten().min();
+            let left = next_end.unwrap_or(self.wanted.timeout.saturating_sub(silent_since.elapsed()));
             let pause = pause.min(left.max(RECHECK_DELAYS[1]));
             checks = match tokio::time::timeout(pause, hint.notified()).await {
                 Ok(()) => {
@@ -266,10 +288,15 @@ impl WatchedContainer {
         }
     }
 
-    /// Returns the container's listeners; `None` if they cannot be read. Empty for a container in the node's network
-    /// whose listeners nothing depends on.
-    async fn read_listeners(&self) -> Option<BTreeSet<Listener>> {
-        if self.is_host && !self.wanted.needs_listeners() && !self.wanted.reports_silence {
+    /// Whether it is in the node's network, and its readiness does not depend on its listeners.
+    fn ignores_listeners(&self) -> bool {
+        self.is_host && !self.wanted.needs_listeners() && !self.wanted.reports_silence
+    }
+
+    /// Returns the container's listeners; `None` if they cannot be read. Empty if nothing depends on them any more: in the
+    /// node's network, they are expensive to find.
+    async fn read_listeners(&self, watched_for: Duration) -> Option<BTreeSet<Listener>> {
+        if self.ignores_listeners() && !self.start.needs_listeners(watched_for) {
             return Some(BTreeSet::new());
         }
         let (process, is_host) = (self.process, self.is_host);
@@ -303,7 +330,7 @@ mod tests {
         Criteria::new(&spec, ports)
     }
 
-    fn found(list: &[&str]) -> BTreeSet<Listener> {
+    pub(super) fn found(list: &[&str]) -> BTreeSet<Listener> {
         let listener = |text: &&str| {
             let (text, only_v6) = text.strip_suffix(" v6only").map_or((*text, false), |text| (text, true));
             let at: std::net::SocketAddr = text.parse().expect("an address");

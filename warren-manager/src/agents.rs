@@ -202,11 +202,17 @@ impl Dispatcher {
         let mut position = None;
         let mut leads = self.leads.clone();
         let (mut sent_bundle, mut sent_revision) = (None, None);
+        let schema = self.store.view().schema();
         loop {
             let view = state.borrow_and_update().clone();
             if view.node(&node).is_none() {
                 // An agent that still runs registers again.
                 let _ = to.send(Err(Status::not_found("this node was removed from the cluster"))).await;
+                return;
+            }
+            if view.schema() != schema {
+                // Its statuses were cut to the earlier schema. It reports them again in its next session.
+                let _ = to.send(Err(Status::unavailable("the cluster's schema was raised"))).await;
                 return;
             }
             if let Err(error) = unrecorded.record(&self.store, &node, view.schema()).await {

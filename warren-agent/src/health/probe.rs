@@ -38,6 +38,8 @@ use crate::{
 
 /// Maximum size of a response's body that is read, in bytes.
 const MAX_BODY: usize = 64 << 10;
+/// The exit code of a shell that cannot find a command (POSIX, 2.8.2).
+const NOT_FOUND: i32 = 127;
 
 /// A health check of a container.
 pub(super) struct HealthProbe {
@@ -49,6 +51,14 @@ pub(super) struct HealthProbe {
     pub(super) address: IpAddr,
     pub(super) check: Check,
     pub(super) timeout: Duration,
+}
+
+/// Why a check has failed.
+#[derive(Debug)]
+pub(super) struct CheckFailure {
+    pub(super) why: String,
+    /// Whether the program of its command was not found.
+    pub(super) lacks_program: bool,
 }
 
 /// Returns the value of the `type` label.
@@ -68,7 +78,7 @@ pub(super) const KINDS: [&str; 5] = ["https", "http", "tcp", "exec", "grpc"];
 impl HealthProbe {
     /// Runs the check once. Returns the reason if it fails. Calls `started` once a command runs.
     /// With `outputs`, the reason includes what a command has printed.
-    pub(super) async fn run(&self, outputs: Option<&Outputs>, started: impl FnOnce()) -> Result<(), String> {
+    pub(super) async fn run(&self, outputs: Option<&Outputs>, started: impl FnOnce()) -> Result<(), CheckFailure> {
         if let Check::Exec(v1::ExecCheck { command }) | Check::Image(v1::ImageCheck { command }) = &self.check {
             // The runtime applies the timeout, and kills a command that exceeds it.
             return exec(
@@ -83,7 +93,8 @@ impl HealthProbe {
             .await;
         }
         let asked = tokio::time::timeout(self.timeout, self.ask()).await;
-        asked.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout)))
+        let answer = asked.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout)));
+        answer.map_err(|why| CheckFailure { why, lacks_program: false })
     }
 
     async fn ask(&self) -> Result<(), String> {
@@ -185,7 +196,7 @@ pub(super) async fn exec(
     outputs: Option<&Outputs>,
     started: impl FnOnce(),
     cancelled: &CancellationToken,
-) -> Result<(), String> {
+) -> Result<(), CheckFailure> {
     // A full disk must not make a container unhealthy.
     let output = outputs.and_then(|outputs| CheckOutput::create(&outputs.pipes).ok());
     let streams = output.as_ref().map_or_else(Streams::discarded, CheckOutput::streams);
@@ -194,13 +205,18 @@ pub(super) async fn exec(
         Some(output) => output.during(run).await,
         None => (run.await, Vec::new()),
     };
-    let why = match ran.map_err(|error| error.to_string())? {
+    let code = ran.map_err(|error| {
+        let v1::ExecFailed { message, not_found } = v1::ExecFailed::of_runtime(error.to_string());
+        CheckFailure { why: message, lacks_program: not_found }
+    })?;
+    let why = match code {
         Some(0) => return Ok(()),
         Some(code) => format!("the command exited with code {code}"),
         None => format!("the command took longer than {timeout:?}"),
     };
     let printed = outputs.map(|outputs| outputs.excerpt(container, &printed)).unwrap_or_default();
-    Err(if printed.is_empty() { why } else { format!("{why}: {printed}") })
+    let why = if printed.is_empty() { why } else { format!("{why}: {printed}") };
+    Err(CheckFailure { why, lacks_program: code == Some(NOT_FOUND) })
 }
 
 /// Returns the container's first address, or loopback if it has none.

@@ -20,6 +20,9 @@ pub struct CachedContainer {
     /// with unknown fields.
     #[serde(default, skip_serializing_if = "is_zero")]
     healthy_nanos: u64,
+    /// The status's `startup`, for the same reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    startup: Option<v1::Startup>,
     /// Why the container is being stopped although it should run, for example because it is unhealthy. It has then
     /// failed, whatever its exit code. Otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -37,13 +40,14 @@ impl CachedContainer {
     /// A container's assignment, its latest status, and why it is being stopped.
     #[must_use]
     pub fn new(assignment: v1::Assignment, status: v1::ContainerStatus, failing: String) -> Self {
-        Self { assignment, status, healthy_nanos: 0, failing, is_suspended: false }
+        Self { assignment, status, healthy_nanos: 0, startup: None, failing, is_suspended: false }
     }
 
     fn encode(mut self) -> io::Result<Vec<u8>> {
         if let Some(runtime) = &mut self.status.runtime {
             self.healthy_nanos = std::mem::take(&mut runtime.healthy_nanos);
         }
+        self.startup = self.status.startup.take();
         // Earlier versions would reject this too, and the next agent finds it out again.
         self.status.written_copies.clear();
         self.status.downloading = false;
@@ -112,6 +116,7 @@ impl Cache {
         if cached.healthy_nanos > 0 {
             cached.status.runtime.get_or_insert_default().healthy_nanos = cached.healthy_nanos;
         }
+        cached.status.startup = cached.startup.take();
         if self.mark(&cached.assignment.container_id).exists() {
             cached.assignment.set_desired_state(v1::ContainerState::Removed);
         }
@@ -155,7 +160,8 @@ mod tests {
         let cache = Cache::open(directory.path()).expect("opens");
         let assignment = v1::Assignment { container_id: "a".to_owned(), slot: 3, ..Default::default() };
         let runtime = Some(v1::Timing { healthy_nanos: 9, ..Default::default() });
-        let status = v1::ContainerStatus { exit_code: Some(7), pid: 42, runtime, ..Default::default() };
+        let startup = Some(v1::Startup { is_starting: true, listened_ports: vec![22] });
+        let status = v1::ContainerStatus { exit_code: Some(7), pid: 42, runtime, startup, ..Default::default() };
         cache.store("a", || CachedContainer::new(assignment.clone(), status.clone(), "unhealthy".to_owned()));
         let stored = fs::read_to_string(directory.path().join("a.json")).expect("readable");
         let stored: serde_json::Value = serde_json::from_str(&stored).expect("JSON");

@@ -483,11 +483,7 @@ impl Worker {
                     let pid = self.shared.board.get(&self.id).unwrap_or_default().pid;
                     self.guard(pid);
                     self.watch_health(pid);
-                    let readiness = self.readiness().at_start();
-                    if readiness.ipv4 || readiness.ipv6 {
-                        end_trace(&self.starting);
-                    }
-                    self.note_in_memory(|status| status.readiness = Some(readiness));
+                    self.note_first_readiness();
                     self.watch_ready(pid);
                 }
             }

@@ -25,7 +25,9 @@ use crate::{
     control::liveness::Liveness,
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::{ipv6_for_ports, text},
-    state::{Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_20, Service, State},
+    state::{
+        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_20, SCHEMA_21, Service, State,
+    },
     store::Store,
 };
 
@@ -104,12 +106,12 @@ impl Directory {
         stale.extend(new.services().filter(changed).map(|service| service.id.clone()));
         stale.extend(self.services.keys().filter(|id| new.service(id).is_none()).cloned());
         stale.extend(Split::changed(old, new).cloned());
-        // That depends on the schema and on the nodes of volumes too.
+        // That depends on the nodes of volumes too.
         let sleeps_otherwise =
             |service: &&Service| self.services.get(&service.id).is_some_and(|known| known.sleep != sleep(new, service));
         stale.extend(new.autoscaled().map(|(service, _)| service).filter(sleeps_otherwise).map(|it| it.id.clone()));
         let has_stacks = new.services().any(|service| !service.stack.is_default());
-        if std::mem::replace(&mut self.has_stacks, has_stacks) != has_stacks {
+        if std::mem::replace(&mut self.has_stacks, has_stacks) != has_stacks || old.schema() != new.schema() {
             stale.extend(self.services.keys().cloned());
         }
         let gone: Vec<_> = self.nodes.keys().filter(|id| new.node(id).is_none()).cloned().collect();
@@ -347,10 +349,24 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         serve_unready: service.spec.serve_unready,
         scaling_duty: scaling_duty(state, service).map(Into::into),
         sleep: sleep(state, service),
+        start_rules: start_rules(state, service),
         prefer_local: service.spec.prefer_local,
         ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),
         ..isolation
     }
+}
+
+fn start_rules(state: &State, service: &Service) -> Option<v1::StartRules> {
+    // Until then the state cannot say that a container is starting, so a deployment would not wait for it.
+    if state.schema() < SCHEMA_21 {
+        return None;
+    }
+    let listened_ports = state.listened_ports(&service.id);
+    Some(v1::StartRules {
+        timeout: Some(service.spec.update_policy().progress_deadline.into()),
+        has_been_ready: listened_ports.is_some(),
+        listened_ports: listened_ports.unwrap_or_default().to_vec(),
+    })
 }
 
 fn stop_rules(service: &Service) -> Option<v1::StopRules> {

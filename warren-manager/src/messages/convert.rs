@@ -170,6 +170,11 @@ pub(crate) fn observed_status(wire: v1::ContainerStatus) -> Option<Status> {
         restarts: wire.restarts,
         failures: wire.failures,
         downloading: wire.downloading,
+        startup: wire.startup.map(|mut startup| {
+            // The declared ports, and one other.
+            startup.listened_ports.truncate(warren_spec::MAX_PORTS + 1);
+            startup
+        }),
         image_digest: Some(wire.image_digest).filter(|digest| warren_spec::is_digest(digest)).unwrap_or_default(),
         written_copies: wire
             .written_copies
@@ -217,6 +222,7 @@ fn wire_status(status: &Status) -> v1::ContainerStatus {
         image_digest: status.image_digest.clone(),
         written_copies: status.written_copies.clone(),
         downloading: status.downloading,
+        startup: status.startup.clone(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Containers: instances of services, with their node, desired state and observed status.
 
 mod roots;
+mod starts;
 mod stored;
 
 pub(super) use stored::StoredContainer;
@@ -14,7 +15,7 @@ use warren_spec::Stack;
 
 use super::{
     DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, SCHEMA_18,
-    SCHEMA_19, Service, State, Volume,
+    SCHEMA_19, SCHEMA_21, Service, State, Volume,
 };
 use crate::{
     clock::Timestamp,
@@ -316,6 +317,9 @@ pub struct Status {
     /// Whether its image is being downloaded or unpacked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub downloading: bool,
+    /// How far it has got with its start; `None` if its agent has not reported that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub startup: Option<v1::Startup>,
 }
 
 impl Status {
@@ -343,11 +347,15 @@ impl Status {
             image_digest: String::new(),
             written_copies: Vec::new(),
             downloading: false,
+            startup: None,
         }
     }
 
     /// Removes the fields that a state of this schema does not have.
     pub fn limit_to(&mut self, schema: u32) {
+        if schema < SCHEMA_21 {
+            self.startup = None;
+        }
         if schema < SCHEMA_19 {
             self.downloading = false;
         }
@@ -418,7 +426,11 @@ impl Status {
             image_digest,
             written_copies,
             downloading,
+            startup,
         } = self;
+        if startup.is_some() {
+            return SCHEMA_21;
+        }
         if *downloading {
             return SCHEMA_19;
         }
@@ -719,6 +731,7 @@ impl State {
             }
         });
         self.record_copies(id);
+        self.record_listened_ports(id);
     }
 
     fn update(&mut self, id: &ContainerId, change: impl FnOnce(&mut Container)) {

@@ -80,7 +80,7 @@ pub struct Deployment {
 pub struct DeploymentProgress {
     /// The number of slots for which `milestones` was counted.
     pub slots: usize,
-    /// A slot has two milestones: its new container is ready, and its old one is gone.
+    /// A slot has three milestones: its new container is starting, that is ready, and its old one is gone.
     pub milestones: usize,
     /// The time that was counted before `counts_since`.
     pub counted: Duration,
@@ -292,6 +292,7 @@ impl State {
         let is_deleted = !self.services.contains(service);
         if is_deleted {
             self.unstarted.remove(service);
+            self.listened_ports.remove(service);
             self.probations.remove(service);
             self.catalogue.start_order.remove(service);
         }

@@ -113,7 +113,7 @@ pub use update_policy::{Allowance, RollingBounds, UpdatePolicy};
 pub use volumes::{InventoryChange, StoredVolumes, TransferState, TransferStep, Unclaimed, Volume, needed_volumes};
 pub use warren_proto::pages::SESSION_PREFIX;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
@@ -161,6 +161,9 @@ pub struct State {
     /// Services with dependencies whose current revision has never had a container.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     unstarted: OrdSet<ServiceId>,
+    /// For the latest revisions of each service that have had a ready container: the ports on which the last has listened.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    listened_ports: OrdMap<ServiceId, BTreeMap<u64, Vec<u32>>>,
     secrets: Table<Secret>,
     volumes: Table<Volume>,
     /// The most recently deleted volumes, with the revision of the deletion, so that nodes delete their data.
@@ -284,7 +287,7 @@ impl Default for Schema {
 
 /// Newest schema of states and transactions.
 pub const SCHEMA: u32 = SCHEMA_21;
-/// Schema of all state that no release has yet.
+/// Schema of all state that no release has yet: the starts of containers.
 pub const SCHEMA_21: u32 = 21;
 /// Schema of the release 0.3.0: probation of deployments, uptime checks, notifiers without log lines, followed
 /// branches and tags, and sessions.

@@ -105,6 +105,7 @@ impl State {
         let alike: BTreeSet<_> = alike.map(|it| it.number).collect();
         self.carry_over(&revision, |it| it.desired == Desired::Running && alike.contains(&it.revision.number));
         let draft = self.write_service(&service, Expected::Any, Trigger::Rollback { restores, verdict })?;
+        self.restore_listened_ports(&service.id, restores, service.generation);
         self.settle_job(&service.id);
         Ok(draft)
     }

@@ -65,6 +65,9 @@ pub struct Tables {
     /// The `stop_rules` of the services, by id. Earlier agents could not read an entry with that field.
     #[serde(default)]
     pub stop_rules: BTreeMap<String, v1::StopRules>,
+    /// The `start_rules` of the services, by id.
+    #[serde(default)]
+    pub start_rules: BTreeMap<String, v1::StartRules>,
     /// Whether this node has stopped answering pings, so that the others eject its endpoints.
     #[serde(skip)]
     pub has_fallen_silent: bool,
@@ -118,12 +121,14 @@ impl Tables {
         if update.complete {
             self.services.clear();
             self.stop_rules.clear();
+            self.start_rules.clear();
             self.nodes.clear();
             self.ingresses.clear();
         }
         for id in &update.removed_services {
             self.services.remove(id);
             self.stop_rules.remove(id);
+            self.start_rules.remove(id);
         }
         for id in &update.removed_nodes {
             self.nodes.remove(id);
@@ -137,6 +142,7 @@ impl Tables {
                 Some(rules) => self.stop_rules.insert(entry.id.clone(), rules),
                 None => self.stop_rules.remove(&entry.id),
             };
+            self.start_rules.extend(entry.start_rules.take().map(|rules| (entry.id.clone(), rules)));
             entry.endpoints.append(&mut entry.standby);
             let is_host_address = |address: &String| address.parse().is_ok_and(is_host_address);
             entry.endpoints.iter_mut().for_each(|endpoint| endpoint.addresses.retain(is_host_address));

@@ -1,23 +1,29 @@
 //! Watches a container's process: its exit, health and readiness.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use warren_proto::v1;
+use warren_rollout::time::unix;
 use warren_spec::Stack;
 
-use super::{Event, RETRY, Worker, end_trace, timestamp};
+use super::{Event, RETRY, Shared, Worker, end_trace, now, timestamp};
 use crate::{
     health::{self, CheckedContainer, Health},
-    readiness,
+    readiness::{self, Expectation, Start},
     runtime::TaskState,
     tasks::board::metric_name,
 };
 
 /// Exit code of a container whose exit was missed.
 pub(crate) const LOST: i32 = 255;
+
+fn expectation(shared: &Shared, assignment: &v1::Assignment) -> Expectation {
+    Expectation::of(&shared.directory.tables().borrow(), &assignment.service_id)
+}
 
 impl Worker {
     /// Waits for the container's exit and reports it, also across a restart of containerd.
@@ -131,8 +137,10 @@ impl Worker {
             }
             !has_failed
         };
+        let (board, id) = (self.shared.board.clone(), self.id.clone());
+        let startup = move || board.get(&id).unwrap_or_default().startup.unwrap_or_default();
         let (checks, ended) = (self.shared.checks.clone(), self.ended.clone());
-        tokio::spawn(async move { ended.run_until_cancelled(checks.watch(subject, changed)).await });
+        tokio::spawn(async move { ended.run_until_cancelled(checks.watch(subject, startup, changed)).await });
     }
 
     /// Whether this agent has started the container. If it was found running, durations since its start are unknown.
@@ -147,11 +155,35 @@ impl Worker {
         readiness::Criteria::new(&spec, assignment.map_or(&[], |assignment| &assignment.tcp_ports))
     }
 
+    /// Returns the container's start, as far as it has got by `status`.
+    fn start_from(&self, status: v1::Startup) -> Start {
+        let spec = self.assignment.as_ref().and_then(|assignment| assignment.spec.clone()).unwrap_or_default();
+        Start::new(&spec, &self.readiness(), status)
+    }
+
+    /// Notes whether a container whose process has just begun to run is starting or ready.
+    pub(super) fn note_first_readiness(&self) {
+        let expected =
+            self.assignment.as_ref().map(|assignment| expectation(&self.shared, assignment)).unwrap_or_default();
+        let health = self.shared.board.get(&self.id).unwrap_or_default().health();
+        let mut start = self.start_from(v1::Startup { is_starting: true, listened_ports: Vec::new() });
+        start.advance(&expected, &BTreeSet::new(), health, Duration::ZERO);
+
+        let is_ready = self.readiness().is_immediate() && start.admit(&expected);
+        if is_ready {
+            end_trace(&self.starting);
+        }
+        self.note_in_memory(|status| {
+            status.readiness = Some(v1::Readiness { ipv4: is_ready, ipv6: is_ready, ..Default::default() });
+            status.startup = Some(start.status().clone());
+        });
+    }
+
     /// Watches the container's readiness until it ends. A container that does not listen in time has failed.
     pub(super) fn watch_ready(&self, pid: u32) {
         let wanted = self.readiness();
         let Some(assignment) = self.assignment.clone() else { return };
-        let v1::ContainerStatus { addresses, readiness: known, .. } =
+        let v1::ContainerStatus { addresses, readiness: known, startup, started_at, .. } =
             self.shared.board.get(&self.id).unwrap_or_default();
         let network = assignment.spec.as_ref().map(|spec| spec.network()).unwrap_or_default();
         let has_udp = {
@@ -161,12 +193,20 @@ impl Worker {
             ports.any(|port| port.protocol() == v1::Protocol::Udp)
         };
         let is_timed = self.is_started_by_this_agent() && !wanted.ports().is_empty();
+        let mut reported = known.clone().zip(startup.clone());
+        let was_ready = known.is_some_and(|known| known.ipv4 || known.ipv6);
+        // The previous agent may have ended before it has noted the start.
+        let startup = startup.unwrap_or(v1::Startup { is_starting: !was_ready, listened_ports: Vec::new() });
+        let was_adopted = !self.is_started_by_this_agent() && started_at.is_some();
+        let age = if was_adopted { unix(Some(now())).saturating_sub(unix(started_at)) } else { Duration::ZERO };
         let subject = readiness::WatchedContainer {
             process: pid,
             is_host: network == v1::NetworkMode::Host,
             addresses: addresses.iter().filter_map(|address| address.parse().ok()).collect(),
             wanted: if has_udp { wanted.with_udp() } else { wanted },
-            was_ready: known.is_some_and(|known| known.ipv4 || known.ipv6),
+            start: self.start_from(startup),
+            age,
+            was_ready,
             is_probed: self.shared.is_probed,
         };
         let (shared, sender, ended) = (Arc::clone(&self.shared), self.sender.clone(), self.ended.clone());
@@ -175,7 +215,12 @@ impl Worker {
         tokio::spawn(async move {
             let id = &assignment.container_id;
             let health = || shared.board.get(id).unwrap_or_default().health();
-            let changed = |readiness: v1::Readiness| {
+            let report = |readiness: v1::Readiness, startup: &v1::Startup| {
+                let current = Some((readiness.clone(), startup.clone()));
+                if reported == current {
+                    return;
+                }
+                reported = current;
                 shared.note(&assignment, |status| {
                     let runtime = status.runtime.get_or_insert_default();
                     let is_ready = readiness.ipv4 || readiness.ipv6;
@@ -187,9 +232,10 @@ impl Worker {
                         shared.timings.ready(&metric_name(&assignment), began.elapsed());
                     }
                     status.readiness = Some(readiness);
+                    status.startup = Some(startup.clone());
                 });
             };
-            let watch = subject.watch(shared.board.hints(id), health, changed);
+            let watch = subject.watch(shared.board.hints(id), health, || expectation(&shared, &assignment), report);
             if let Some(why) = ended.run_until_cancelled(watch).await {
                 // If the worker has finished, there is nothing to stop.
                 let _ = sender.send(Event::Unhealthy(why));
