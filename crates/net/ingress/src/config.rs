@@ -352,9 +352,15 @@ impl Config {
                 let (name, is_local) = (container_name(&service.name, endpoint), endpoint.node_id == self.node);
                 let tally = self.samples.tally(&endpoint.container_id);
                 // Another container may have got the address.
-                let is_same = |known: &&Arc<Endpoint>| known.name() == name && Arc::ptr_eq(known.tally(), &tally);
+                let is_same = |known: &&Arc<Endpoint>| match &tally {
+                    Some(tally) => known.name() == name && Arc::ptr_eq(known.tally(), tally),
+                    // It has never been ready, and nobody reads its tally.
+                    None => known.name() == name && before.unready.contains(&address),
+                };
                 let known = before.endpoints.get(&address).filter(|known| is_same(known) && !became_ready).cloned();
-                known.unwrap_or_else(|| Arc::new(Endpoint::new(address, service.name.clone(), name, is_local, tally)))
+                known.unwrap_or_else(|| {
+                    Arc::new(Endpoint::new(address, service.name.clone(), name, is_local, tally.unwrap_or_default()))
+                })
             };
             (endpoint, Arc::clone(self.endpoints.entry(address).or_insert_with(known)))
         });

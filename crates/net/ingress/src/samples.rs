@@ -1,5 +1,5 @@
 //! Outcomes of requests by container, from which the leader judges deployments. Each attempt counts for the container
-//! that it went to, so a retry does not hide a failure.
+//! that it went to, so a retry does not hide a failure. Those before a container is first ready count for nothing.
 
 use std::{
     collections::HashMap,
@@ -18,7 +18,7 @@ const KEPT: Duration = Duration::from_secs(300);
 /// A request counts as failed if clients have waited this long for the container in vain. Browsers cancel many sooner.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The counts of all containers of a configuration, ready or not, by container ID.
+/// The counts of the containers that are ready or have been, by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct Samples(HashMap<String, Sampled>);
 
@@ -68,16 +68,21 @@ impl Samples {
         }
         for service in services {
             for endpoint in &service.endpoints {
-                let new = || Sampled { service: service.name.clone(), tally: Arc::default(), removed: None };
-                next.entry(endpoint.container_id.clone()).or_insert_with(new).removed = None;
+                if let Some(known) = next.get_mut(&endpoint.container_id) {
+                    known.removed = None;
+                } else if endpoint.healthy {
+                    let new = Sampled { service: service.name.clone(), tally: Arc::default(), removed: None };
+                    next.insert(endpoint.container_id.clone(), new);
+                }
             }
         }
         next.retain(|_, sampled| sampled.removed.is_none_or(|at| now.saturating_duration_since(at) < KEPT));
         Self(next)
     }
 
-    pub(crate) fn tally(&self, container: &str) -> Arc<Tally> {
-        self.0.get(container).map(|sampled| Arc::clone(&sampled.tally)).unwrap_or_default()
+    /// Returns what counts a container's requests; `None` if it has never been ready.
+    pub(crate) fn tally(&self, container: &str) -> Option<Arc<Tally>> {
+        self.0.get(container).map(|sampled| Arc::clone(&sampled.tally))
     }
 
     /// Returns the samples of these services' containers, in no particular order.
@@ -222,12 +227,24 @@ mod tests {
     }
 
     #[test]
+    fn a_container_is_counted_from_when_it_is_first_ready() {
+        let web = |healthy| {
+            let endpoints = vec![v1::Endpoint { container_id: "a".to_owned(), healthy, ..Default::default() }];
+            [v1::ServiceEntry { endpoints, ..Default::default() }]
+        };
+        let starting = Samples::default().next(&web(false), Instant::now());
+        assert!(starting.tally("a").is_none());
+        let broken = starting.next(&web(true), Instant::now()).next(&web(false), Instant::now());
+        assert!(broken.tally("a").is_some());
+    }
+
+    #[test]
     fn counts_expire_some_time_after_their_container_was_removed() {
-        let endpoints = vec![v1::Endpoint { container_id: "a".to_owned(), ..Default::default() }];
+        let endpoints = vec![v1::Endpoint { container_id: "a".to_owned(), healthy: true, ..Default::default() }];
         let web = v1::ServiceEntry { name: "web".to_owned(), endpoints, ..Default::default() };
         let (names, now) = ([web.name.clone()], Instant::now());
         let listed = Samples::default().next(&[web], now);
-        listed.tally("a").answered(StatusCode::OK, Duration::from_millis(2100));
+        listed.tally("a").expect("it is ready").answered(StatusCode::OK, Duration::from_millis(2100));
         assert_eq!(listed.of(&["db".to_owned()]), []);
         let removed = listed.next(&[], now + 2 * KEPT);
         assert_eq!(removed.of(&names)[0].latency_buckets, [(8, 1)].into());

@@ -82,7 +82,11 @@ struct ContainerReading {
     unreadable_responses: Option<u64>,
     dns_queries: Option<v1::Attempts>,
     connects: Option<v1::Attempts>,
+    /// Whether it has been ready since its start. Kept only for new containers.
+    has_been_ready: bool,
     oom_kills: u64,
+    /// How many of `oom_kills` were during its start.
+    oom_kills_of_start: u64,
     /// The requests that await their response. Kept only for new containers.
     open_requests: u64,
 }
@@ -236,7 +240,8 @@ impl Evidence {
 
     /// Returns how many of a container's processes the kernel has killed for lack of memory.
     pub(super) fn oom_kills(&self, container: &Container) -> u64 {
-        let sampled = self.readings.get(&container.id).map_or(0, |reading| reading.oom_kills);
+        let sampled =
+            self.readings.get(&container.id).map_or(0, |reading| reading.oom_kills - reading.oom_kills_of_start);
         // A container that was killed before its next sample has only its status to tell.
         sampled.max(container.status.oom_killed.into())
     }

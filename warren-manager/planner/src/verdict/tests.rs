@@ -336,6 +336,26 @@ fn queries_and_connections_count_once_a_container_is_ready() {
 }
 
 #[test]
+fn nothing_counts_against_a_container_before_it_is_first_ready() {
+    for field in [REQUESTS, SERVED] {
+        let mut simulation = Simulation::new(field, GOOD);
+        simulation.containers[NEW] = running(3, 2);
+        simulation.containers[NEW].status.health = v1::Health::Starting;
+        simulation.samples[NEW].oom_kills = 2;
+        assert_eq!(simulation.run(60, IDLE, DOWN), Inconclusive);
+
+        // It becomes ready at the end of a period.
+        simulation.containers[NEW].status.health = v1::Health::Healthy;
+        simulation.run(1, IDLE, DOWN);
+        assert_eq!(simulation.run(5, IDLE, GOOD), NoWorse);
+        assert_eq!(simulation.verdict(5).message, "0 % of 500 requests failed, before 0 %");
+
+        simulation.containers[NEW].status.health = v1::Health::Unhealthy;
+        assert_eq!(simulation.run(5, IDLE, DOWN), Worse, "it has been ready");
+    }
+}
+
+#[test]
 fn counts_without_a_time_are_left_out() {
     let mut simulation = Simulation::new(REQUESTS, GOOD);
     simulation.run(2, (100, 2), (100, 2));

@@ -158,6 +158,16 @@ impl Traffic {
         }
     }
 
+    /// Leaves out a sample of a container that is not ready yet. If the container has had requests, the next sample may
+    /// have further ones from before it was ready. So that sample becomes a first reading, which counts nothing.
+    pub(super) fn skip(&mut self, source: SampleSource<'_>, sample: RequestSample) {
+        if sample.requests.count == 0 && sample.open == 0 {
+            return;
+        }
+        let undated = RequestReading { failures: None, rejections: None, durations: sample.durations };
+        self.containers.entry(source.container.clone()).or_default().by_node.insert(source.node.clone(), undated);
+    }
+
     /// Keeps a sample as the latest reading from its source, and returns the difference to the previous reading.
     fn replace_reading(&mut self, source: SampleSource<'_>, sample: RequestSample) -> AddedRequests {
         let fall = self.fall;

@@ -3,6 +3,9 @@
 //! Any node may report the requests that its ingress has forwarded to the container. Only the container's own node
 //! reports the rest: the requests that it has served, its OOM kills, its DNS queries and its connections. All counts
 //! are cumulative, so each is compared with its previous reading.
+//!
+//! Nothing counts against a new container before it is first ready: until then, its samples only move the point from
+//! which it is counted.
 
 use std::time::Duration;
 
@@ -49,16 +52,21 @@ impl Evidence {
             began_at_zero: cohort == Cohort::New && container.status.serves_since() >= self.since,
             is_stopping: cohort == Cohort::Old && container.desired == Desired::Removed,
         };
+        // No other node can speak for the container itself.
+        let is_own_node = container.node.as_ref() == Some(node);
+        if cohort == Cohort::New && is_own_node {
+            self.first_sample_at.get_or_insert(now);
+        }
+        let is_counted = cohort == Cohort::Old || self.note_readiness(container);
+        if !is_counted {
+            return self.skip(source, sample, is_own_node);
+        }
+
         if let Some(requests) = forwarded_requests(sample) {
             self.forwarded.record(source, requests, now);
         }
-
-        // No other node can speak for the container itself.
-        if container.node.as_ref() != Some(node) {
+        if !is_own_node {
             return;
-        }
-        if cohort == Cohort::New {
-            self.first_sample_at.get_or_insert(now);
         }
         if let Some(served) = &sample.served {
             let had_old_responded = self.handover.responses.old > 0;
@@ -75,6 +83,39 @@ impl Evidence {
         let reading = self.readings.entry(container.id.clone()).or_default();
         reading.oom_kills = reading.oom_kills.max(sample.oom_kills);
         self.record_outgoing(source, container, sample, now);
+    }
+
+    /// Notes whether a new container has been ready since its start, and returns that. If it stops being ready later, its
+    /// failures do count.
+    fn note_readiness(&mut self, container: &Container) -> bool {
+        let reading = self.readings.entry(container.id.clone()).or_default();
+        if container.status.is_starting() {
+            // Its node may have started it again.
+            reading.has_been_ready = false;
+        } else if container.status.serves() {
+            reading.has_been_ready = true;
+        }
+        reading.has_been_ready
+    }
+
+    /// Keeps a sample as the latest reading, and counts nothing of it.
+    fn skip(&mut self, source: SampleSource<'_>, sample: &v1::ContainerSample, is_own_node: bool) {
+        if let Some(requests) = forwarded_requests(sample) {
+            self.forwarded.skip(source, requests);
+        }
+        if !is_own_node {
+            return;
+        }
+        let reading = self.readings.entry(source.container.clone()).or_default();
+        reading.oom_kills = reading.oom_kills.max(sample.oom_kills);
+        reading.oom_kills_of_start = reading.oom_kills;
+        reading.dns_queries = sample.dns_queries.or(reading.dns_queries);
+        reading.connects = sample.connects.or(reading.connects);
+        if let Some(served) = &sample.served {
+            reading.responses = Some(all_responses(served));
+            reading.unreadable_responses = Some(served.unreadable_responses);
+            self.served.skip(source, served_requests(served));
+        }
     }
 
     /// Adds the requests that a container has served to the handover and to the comparisons.
@@ -124,7 +165,7 @@ impl Evidence {
         sample: &v1::ContainerSample,
         now: Timestamp,
     ) {
-        // It is no fault to wait for a dependency while starting. Those counts are read, but not compared.
+        // It is no fault to wait for a dependency while starting. Those counts arrive late, and are read but not compared.
         let status = &container.status;
         let is_past_start = |lag: Duration| match source.cohort {
             Cohort::Old => true,
