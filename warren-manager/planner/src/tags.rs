@@ -170,9 +170,12 @@ impl TagWatch {
             let is_new = service.spec.container.image_digest != *digest;
             // A deployment gets its verdict first. One that has failed waits for just such a fix.
             let is_deploying = state.active_deployment(&service.id).is_some_and(|it| it.failure().is_none());
+            // A container that is starting may be in the middle of a migration.
+            let is_starting = state.containers_of(&service.id).any(|it| it.is_live() && it.status.is_starting());
             if is_new
                 && *first_at + min_age <= *last_at
                 && !is_deploying
+                && !is_starting
                 && !state.was_image_rolled_back(&service.id, digest)
             {
                 updates.push(ImageUpdate { service, digest: digest.clone(), is_pushed });

@@ -6,7 +6,7 @@ use warren_manager_state::{
     Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, Service, State, duration,
     ids::NodeId,
 };
-use warren_proto::v1::{MountType, ScalingPhase};
+use warren_proto::v1::{DeploymentPhase, MountType, ScalingPhase};
 
 use super::{
     fencing::{fenced_after, give_up},
@@ -173,9 +173,32 @@ impl<'a> ServiceView<'a> {
             && container.node.as_ref().is_some_and(|node| (self.standing)(node).health != Health::Down)
     }
 
-    /// Stops a container. One that serves is drained first, unless its node is down and receives no connections anyway.
+    /// Whether one of the service's containers is starting, as far as its node still tells.
+    pub(super) fn has_starting_container(&self) -> bool {
+        self.state.containers_of(&self.service.id).any(|container| self.is_starting(container))
+    }
+
+    fn is_starting(&self, container: &Container) -> bool {
+        let is_down = |node: &NodeId| (self.standing)(node).health == Health::Down;
+        container.is_live() && container.status.is_starting() && !container.node.as_ref().is_some_and(is_down)
+    }
+
+    /// Whether a container is starting, and would be stopped only because a verdict has rolled its deployment back. It may
+    /// be in the middle of a migration, and without traffic it does no harm. An operator's rollback has removed it already.
+    fn may_finish_start(&self, container: &Container) -> bool {
+        if !self.is_starting(container) {
+            return false;
+        }
+        let id = &self.service.id;
+        let Some(own) = self.state.deployment_to(id, container.revision.number) else { return false };
+        let is_rolling_back = self.state.active_deployment(id).is_some_and(|active| active.restores.is_some());
+        is_rolling_back && own.phase == DeploymentPhase::RolledBack
+    }
+
+    /// Stops a container, unless it [may finish its start](Self::may_finish_start). One that serves is drained first,
+    /// unless its node is down and receives no connections anyway.
     pub(super) fn release(&self, plan: &mut ReconcilePlan, container: &Container) {
-        if container.desired != Desired::Running {
+        if container.desired != Desired::Running || self.may_finish_start(container) {
             return;
         }
         let id = container.id.clone();

@@ -4,6 +4,7 @@ mod probation;
 mod rig;
 mod shutdown;
 mod spread;
+mod starts;
 mod strategies;
 mod updates;
 

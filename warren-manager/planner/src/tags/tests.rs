@@ -1,5 +1,5 @@
 use warren_manager_state::{
-    Change, ContainerState, Rollback, SCHEMA_20,
+    Change, ContainerState, Rollback, SCHEMA, Status,
     clock::Timestamp,
     fixtures::{apply, container, founded, node, observe, put, service},
 };
@@ -14,7 +14,7 @@ fn seconds(count: u64) -> Duration {
 /// Services that run the digest `old` of an image each, and check it every 60 s.
 fn following(images: &[&str], min_age: u64) -> State {
     let mut state = founded();
-    apply(&mut state, [Change::RaiseSchema(SCHEMA_20)]);
+    apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
     for (index, image) in images.iter().enumerate() {
         let mut web = service(&format!("s{index}"), &format!("web{index}"), 1);
         let container = Arc::make_mut(&mut web.spec.container);
@@ -101,4 +101,19 @@ fn a_rolled_back_digest_is_remembered_for_longer_than_its_revision() {
     }
     assert_eq!(round(&mut watch, &state, 60, &found("bad")).1, 0);
     assert_eq!(round(&mut watch, &state, 120, &found("next")).1, 1);
+}
+
+#[test]
+fn a_new_digest_waits_for_a_container_that_is_starting() {
+    let (mut state, mut watch) = (following(&["web"], 0), TagWatch::default());
+    let web = state.service(&"s0".into()).expect("it exists").clone();
+    let create = Change::CreateContainer(Box::new(container("c", &web, 1, 1)));
+    let assign = Change::Assign { id: "c".into(), node: "n".into(), at: Timestamp(1) };
+    apply(&mut state, [Change::PutNode(Box::new(node("n", 1, 1))), create, assign]);
+    for (at, is_starting, updates) in [(0, true, 0), (60, false, 1)] {
+        let startup = Some(v1::Startup { is_starting, listened_ports: Vec::new() });
+        let status = Box::new(Status { startup, ..Status::new(ContainerState::Running, "", Timestamp(2)) });
+        apply(&mut state, [Change::Observe { id: "c".into(), node: "n".into(), status }]);
+        assert_eq!(round(&mut watch, &state, at, &found("new")), (1, updates));
+    }
 }

@@ -4,7 +4,7 @@ use warren_manager_state::{Deployment, Rollback};
 use warren_proto::v1::{self, FailureAction, VerdictOutcome, VerdictReason};
 use warren_spec::coarse;
 
-use super::survey::Survey;
+use super::survey::{Survey, SurveyedSlot};
 
 /// Returns the verdict on a deployment with a slot that is not going to be ready, which no comparison can outweigh.
 pub(super) fn dead_end(deployment: &Deployment, survey: &Survey<'_>) -> Option<v1::Verdict> {
@@ -32,7 +32,7 @@ pub(super) fn of_container(reason: VerdictReason, what: &str) -> v1::Verdict {
 /// Updates a deployment's progress and verdict.
 pub(super) fn detect(deployment: &mut Deployment, survey: &Survey<'_>, measured: Option<&v1::Verdict>) {
     let (moment, limit) = (survey.view.moment, survey.policy.progress_deadline);
-    let milestones = survey.count(|slot| slot.is_ready) + survey.count(|slot| slot.is_updated());
+    let milestones: usize = survey.slots.iter().map(SurveyedSlot::milestones).sum();
     let has_progressed = milestones > deployment.progress.milestones;
     if has_progressed || survey.slots.len() != deployment.progress.slots {
         (deployment.progress.slots, deployment.progress.milestones) = (survey.slots.len(), milestones);
@@ -57,7 +57,9 @@ pub(super) fn detect(deployment: &mut Deployment, survey: &Survey<'_>, measured:
     }
     // The time without a leader is not the new revision's fault, and nobody knows how long it was.
     let stalled_for = deployment.stalled_for(moment.now).min(moment.now.since(moment.leads_since));
-    if deployment.deadline.is_some() && stalled_for >= limit && !is_overdue {
+    // The node ends a start after the same limit. But the starts of several crash loops may overlap for ever.
+    let awaits_start = stalled_for < limit * 2 && survey.view.has_starting_container();
+    if deployment.deadline.is_some() && stalled_for >= limit && !is_overdue && !awaits_start {
         let cause = deployment.obstacle.clone().or_else(|| cause(survey));
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
         deployment.verdict = Some(v1::Verdict {

@@ -131,6 +131,9 @@ impl State {
             self.withdraw(&active, |revision| revision != by && (revision == active.to) != has_taken_over);
         }
         if let Trigger::Rollback { verdict, .. } = trigger {
+            if verdict.is_none() {
+                self.end_starts(&active);
+            }
             active.verdict = verdict.clone().or(active.verdict);
             active.end(DeploymentPhase::RolledBack, self.at);
         } else {
@@ -138,6 +141,14 @@ impl State {
         }
         self.put_deployment(active);
         in_service
+    }
+
+    /// Removes the new containers that are starting, for an operator's rollback. The reconciler would let them finish.
+    fn end_starts(&mut self, ended: &Deployment) {
+        let is_new_and_starting = |it: &&Arc<Container>| it.revision.number == ended.to && it.status.is_starting();
+        for container in self.containers_of(&ended.service).filter(is_new_and_starting).cloned().collect::<Vec<_>>() {
+            self.want_removed(&container.id);
+        }
     }
 
     /// Takes the containers of the revisions that have lost out of service, as far as others do their work. This cannot
@@ -153,7 +164,8 @@ impl State {
         for container in losers.filter(|it| is_spare(it)).cloned().collect::<Vec<_>>() {
             if container.status.serves() {
                 self.want_drained(&container.id);
-            } else {
+            } else if !container.status.is_starting() {
+                // A container that is starting has no traffic, and the reconciler may let it finish.
                 self.want_removed(&container.id);
             }
         }

@@ -23,7 +23,7 @@ impl Deployment {
             (Unspecified, _) => return refuse("needs an action: promote, pause, resume or abort"),
             _ if !self.is_active() => return refuse(&format!("has ended ({})", self.message())),
             (Abort, _) if self.restores.is_some() => return refuse("is a rollback already"),
-            (Abort, _) => return Ok(Change::RollBack(self.rollback(at))),
+            (Abort, _) => return Ok(Change::RollBack(Rollback { verdict: None, ..self.rollback(at) })),
             (Pause, _) => next.pause(),
             (Resume, _) if self.paused => next.resume(at),
             (Resume, _) => {}

@@ -57,7 +57,7 @@ impl Rig {
     }
 
     /// Changes the image. `huge` fits on no node, `slow` is pulled for ever, and `brief` fails once it is ready.
-    /// `sick` is unhealthy, and `done` exits with 0 before it is ready.
+    /// `sick` is unhealthy, `done` exits with 0 before it is ready, and `migrating` is starting until a test ends that.
     pub(super) fn update(&mut self, image: &str) {
         self.extremes = (0, usize::MAX);
         self.edit(|web| {
@@ -158,6 +158,7 @@ impl Rig {
             };
             (state != it.status.state).then(|| match it.revision.spec.image.as_str() {
                 "sick" | "done" => unhealthy(it, state, world.now),
+                "migrating" if state == ContainerState::Running => not_listening(it, true, world.now),
                 _ => observe(it.id.as_str(), node.as_str(), state, world.now),
             })
         });
@@ -187,5 +188,16 @@ pub(super) fn unhealthy(container: &Container, state: ContainerState, now: u64) 
     let Change::Observe { status, .. } = &mut report else { unreachable!() };
     (status.health, status.health_message) = (v1::Health::Unhealthy, "no answer".to_owned());
     status.readiness = Some(Readiness { ipv4: false, ipv6: false, message: String::new(), since: Timestamp(now) });
+    report
+}
+
+/// Returns the report that a container runs and does not listen.
+pub(super) fn not_listening(container: &Container, is_starting: bool, now: u64) -> Change {
+    let node = container.node.as_ref().expect("a node");
+    let mut report = observe(container.id.as_str(), node.as_str(), ContainerState::Running, now);
+    let Change::Observe { status, .. } = &mut report else { unreachable!() };
+    let message = "not listening".to_owned();
+    status.readiness = Some(Readiness { ipv4: false, ipv6: false, message, since: Timestamp(now) });
+    status.startup = Some(v1::Startup { is_starting, listened_ports: Vec::new() });
     report
 }
