@@ -101,6 +101,25 @@ fn wait_for_line(follower: &Process, words: &str) {
 }
 
 #[test]
+fn a_commit_waits_for_the_migration_of_the_one_before() {
+    let team = Team::new(World::with_warren("follow-migration"));
+    let _ = team.git.push("Open the shop", &[("compose.yaml", COMPOSE), ("start.sh", START), ("www/index.html", "1")]);
+    let follower = team.follow("first", &team.git.ssh_url, "red");
+    wait_for_page("1");
+
+    let migration = format!("until [ -e /tmp/migrated ]; do sleep 0.1; done; {START}");
+    let _ = team.git.push("Migrate", &[("start.sh", &migration)]);
+    let migrating =
+        team.world.container_when("shop/web", "it migrates", |it| it["status"]["startup"]["isStarting"] == true);
+    let _ = team.git.push("Go on", &[("start.sh", START), ("www/index.html", "2")]);
+    wait_for_line(&follower, "waiting for web-1, which is starting");
+    assert_eq!(team.revisions(), 2);
+
+    team.shown(&format!("container exec {} touch /tmp/migrated", migrating["id"].as_str().expect("an ID")));
+    wait_for_page("2");
+}
+
+#[test]
 fn each_commit_is_tried_once_and_the_token_is_never_shown() {
     let mut team = Team::new(World::with_warren("follow"));
     let first =

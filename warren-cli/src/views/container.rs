@@ -111,7 +111,7 @@ pub(crate) async fn rows(client: &ClientArguments, containers: &[v1::Container])
             let separator = if message.is_empty() { "" } else { "; " };
             message.push_str(&format!("{separator}restarted {times} while no manager answered"));
         }
-        if message.is_empty() && status.health() == v1::Health::Unhealthy {
+        if message.is_empty() && matches!(status.health(), v1::Health::Starting | v1::Health::Unhealthy) {
             message.clone_from(&status.health_message);
         }
         if let Some(left) = output::left(container.next_try_at.as_ref()) {

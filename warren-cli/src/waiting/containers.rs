@@ -14,6 +14,8 @@ use crate::{
 
 /// Interval between requests.
 pub(crate) const POLL: Duration = Duration::from_millis(100);
+/// Interval between requests for all containers of a stack, whose starts may take minutes.
+const START_POLL: Duration = Duration::from_secs(1);
 /// How long there may be no progress, or no manager.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// How long it may take from the end of a container until its successor has a node.
@@ -58,6 +60,23 @@ pub(crate) async fn stopped(client: &ClientArguments, service: &str) -> Result<(
             return Err(Error::ServiceFailed { service: service.to_owned(), why });
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Waits until no container of the stack is starting, because a change could stop it in the middle of a migration. Nodes end
+/// the starts that take too long.
+pub(crate) async fn none_starting(client: &ClientArguments) -> Result<(), Error> {
+    let mut has_announced = false;
+    loop {
+        let containers = current(client, "").await?;
+        let Some(starting) = containers.iter().find(|it| warren_rollout::container::is_starting(it)) else {
+            return Ok(());
+        };
+        if !has_announced {
+            has_announced = true;
+            eprintln!("waiting for {}, which is starting and may be migrating its data", container::name(starting));
+        }
+        tokio::time::sleep(START_POLL).await;
     }
 }
 

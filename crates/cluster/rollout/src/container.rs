@@ -43,6 +43,13 @@ pub(crate) fn is_downloading(container: &v1::Container) -> bool {
     status.state() == v1::ContainerState::Preparing && (status.downloading || legacy::is_downloading(&status.message))
 }
 
+/// Returns whether a container runs and is starting, on a node that still tells. That node ends a start that takes too long.
+#[must_use]
+pub fn is_starting(container: &v1::Container) -> bool {
+    let startup = status(container).startup;
+    runs(container) && container.silent_node.is_none() && startup.is_some_and(|startup| startup.is_starting)
+}
+
 /// Returns a container's status.
 #[must_use]
 pub fn status(container: &v1::Container) -> v1::ContainerStatus {

@@ -1,4 +1,5 @@
-//! When a rollout last made progress. Waits that the spec asks for count as progress, and repeated attempts do not.
+//! When a rollout last made progress. A start and the waits that the spec asks for count as progress, and repeated
+//! attempts do not.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use warren_proto::v1::{self, ContainerState, Health, ReadinessCondition, health_
 
 use crate::{
     container::{self, changed_at, slots},
+    restart::{Exit, HEALTHY_AFTER},
     time::{span, unix},
 };
 
@@ -27,6 +29,8 @@ pub(crate) fn stalled_for(
         if newest.failures == 0 && earlier.is_empty() {
             let watch = if old.is_empty() { stable } else { stable.max(span(config.monitor) + span(config.delay)) };
             latest = latest.max(first_attempt(newest, &template, watch));
+        } else if earlier.last().is_some_and(|failed| is_getting_further(newest, failed, now)) {
+            latest = Duration::MAX;
         }
     }
     if containers.iter().any(|it| it.desired_state() != ContainerState::Running && !container::has_ended(it)) {
@@ -39,6 +43,13 @@ pub(crate) fn stalled_for(
     now.saturating_sub(latest)
 }
 
+/// Whether a container has been starting for long, after one that has failed at once, as without its database. No crash
+/// loop looks like that, whether it is fast or slow.
+fn is_getting_further(retry: &v1::Container, failed: &v1::Container, now: Duration) -> bool {
+    let has_lasted = now.saturating_sub(changed_at(retry)) >= HEALTHY_AFTER;
+    container::is_starting(retry) && has_lasted && Exit::from(failed).ran_for < HEALTHY_AFTER
+}
+
 /// Returns until when the first container of a revision in its slot counts as making progress. It is watched for
 /// `watch` once it is ready.
 fn first_attempt(it: &v1::Container, template: &v1::ContainerSpec, watch: Duration) -> Duration {
@@ -49,7 +60,7 @@ fn first_attempt(it: &v1::Container, template: &v1::ContainerSpec, watch: Durati
     match status.state() {
         // The reason why it is pending changes without any progress.
         ContainerState::Pending | ContainerState::Failed | ContainerState::Rejected => unix(it.created_at),
-        _ if container::is_downloading(it) => Duration::MAX,
+        _ if container::is_downloading(it) || container::is_starting(it) => Duration::MAX,
         ContainerState::Running if is_open_ended && matches!(status.health(), Health::Starting | Health::Unhealthy) => {
             Duration::MAX
         }

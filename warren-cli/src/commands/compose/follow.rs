@@ -398,6 +398,7 @@ async fn apply(
     pipeline.warn(&translation);
     let request = ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, SCOPE)?;
     pipeline.push_files(&request).await?;
+    waiting::containers::none_starting(&pipeline.client).await?;
     let applied = send(pipeline, &request, false).await?;
     for object in applied.objects.iter().filter(|object| is_change(object)) {
         output::warn_all(&object.warnings);

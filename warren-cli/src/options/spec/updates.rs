@@ -105,7 +105,8 @@ pub(super) struct UpdateOptions {
     /// Pause between the update of one replica and the next [default: none]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     update_delay: Option<pbjson_types::Duration>,
-    /// Time without progress after which a deployment has failed [default: 10m]
+    /// Time without progress after which a deployment has failed, and the time that a container gets to start
+    /// [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     progress_deadline: Option<pbjson_types::Duration>,
     /// What happens if the new revision is worse, or the progress deadline passes [default: continue for rolling

@@ -12,7 +12,7 @@ use warren_manager_state::{
     stack_named, time_of,
 };
 use warren_proto::v1::{self, PrecedingChange};
-use warren_spec::Stack;
+use warren_spec::{Stack, coarse};
 
 use crate::inputs::Heartbeats;
 
@@ -96,6 +96,12 @@ impl RecentChanges<'_> {
                 if let Some(commit) = self.state.commit_of(service, deployment.to) {
                     change.message += &format!(", from {commit}");
                 }
+                // A rollback would stop it, and could leave data that neither version opens.
+                if self.is_starting(service, deployment) {
+                    let limit = coarse(service.spec.update_policy().progress_deadline);
+                    change.message += &format!("; it is starting, and may migrate its data for up to {limit}");
+                    return Some(change);
+                }
                 let can_be_undone = self.is_undone_by_rollback(service, deployment);
                 return Some(if can_be_undone { undone_by(change, service, None) } else { change });
             }
@@ -117,6 +123,12 @@ impl RecentChanges<'_> {
             }
             None => made(update, &format!("{name} was changed ({})", update.message)),
         })
+    }
+
+    /// Whether a new container of an active deployment is starting.
+    fn is_starting(&self, service: &Service, deployment: &Deployment) -> bool {
+        let mut new = self.state.containers_of(&service.id).filter(|it| it.revision.number == deployment.to);
+        deployment.is_active() && new.any(|container| container.is_live() && container.status.is_starting())
     }
 
     /// Whether a rollback would undo a deployment, and nothing else. It passes over restarts, to the release before them.

@@ -69,6 +69,30 @@ fn planned_waits_are_progress_and_repeated_attempts_are_not() {
 }
 
 #[test]
+fn a_start_is_progress_unless_it_is_one_of_a_crash_loop() {
+    let starting = |seconds, failures| {
+        let mut container = v1::Container { failures, ..since(seconds, 1, Running) };
+        let status = container.status.get_or_insert_default();
+        status.readiness = Some(v1::Readiness::default());
+        status.startup = Some(v1::Startup { is_starting: true, listened_ports: Vec::new() });
+        container
+    };
+    let failed_after = |seconds| {
+        let mut container = since(0, 1, Failed);
+        let status = container.status.get_or_insert_default();
+        (status.started_at, status.finished_at) = (at(0), at(seconds));
+        container
+    };
+    let stalled =
+        |containers: &[v1::Container]| span(judge(web(None), containers, None, NOW).rollout.stalled_for).as_secs();
+    assert_eq!(stalled(&[starting(10, 0)]), 0);
+    assert_eq!(stalled(&[failed_after(1), starting(10, 1)]), 0, "it gets further");
+    assert_eq!(stalled(&[failed_after(1), starting(99, 1)]), 100, "a fast loop");
+    assert_eq!(stalled(&[failed_after(50), starting(60, 1)]), 100, "a slow loop");
+    assert_eq!(stalled(&[v1::Container { silent_node: Some(Default::default()), ..starting(10, 0) }]), 90);
+}
+
+#[test]
 fn a_run_makes_progress_while_its_process_runs() {
     let run = v1::JobRun { state: JobRunState::Running.into(), ..Default::default() };
     let stalled = |state| span(judge_run(web(None), Some(&run), Some(&since(10, 1, state)), NOW).rollout.stalled_for);

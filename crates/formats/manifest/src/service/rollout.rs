@@ -35,7 +35,7 @@ shape! {
         parallelism: Option<NonZeroU32> => parallelism,
         /// Pause between the update of a replica and that of the next.
         delay: Option<Duration> => delay,
-        /// Time without progress after which a deployment has failed. Default: 10m.
+        /// Time without progress after which a deployment has failed, and the time that a container gets to start. Default: 10m.
         progress_deadline: Option<Duration> => progress_deadline,
         /// Default: `continue` for rolling updates, otherwise `rollback`.
         on_failure | "failureAction": Option<FailureAction> => on_failure,

@@ -121,3 +121,18 @@ fn a_rollback_does_not_undo_a_restart_but_the_release_before_it() {
     });
     assert_eq!(is_undone, [true, false]);
 }
+
+#[test]
+fn no_rollback_is_advised_while_a_release_is_starting() {
+    let told_if = |is_starting| {
+        let new = container("new", &Service { generation: 2, ..db(1) }, 2, 1);
+        let assign = Change::Assign { id: "new".into(), node: "n".into(), at: THEN };
+        let startup = Some(v1::Startup { is_starting, listened_ports: Vec::new() });
+        let status = Box::new(Status { startup, ..Status::new(ContainerState::Running, "", THEN) });
+        let run = Change::Observe { id: "new".into(), node: "n".into(), status };
+        told(1, [release(2, "next"), Change::CreateContainer(Box::new(new)), assign, run])
+    };
+    assert_eq!(told_if(false), ["db was updated to revision 2 by ada", "warren service rollback db"]);
+    let starting = "db was updated to revision 2 by ada; it is starting, and may migrate its data for up to 10m";
+    assert_eq!(told_if(true), [starting]);
+}
