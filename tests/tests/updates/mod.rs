@@ -4,5 +4,6 @@ mod deployments;
 mod draining;
 mod rollbacks;
 mod service_update;
+mod slow_starts;
 mod strategies;
 mod verdicts;
