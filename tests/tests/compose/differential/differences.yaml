@@ -3,8 +3,8 @@
 # Without `lines`, no single report shows it.
 - topic: updates
   warren: >-
-    old and new containers [overlap](updates.md), unless they write to a volume. A new container gets up to 30 s to listen on a declared
-    port, or else on one of the image's `EXPOSE`; give a slower one a health check
+    old and new containers [overlap](updates.md), unless they write to a volume. A new container gets
+    [up to 10 minutes](updates.md#slow-starts-and-migrations) to listen where the old one did
   reason: no request is to fail
 - topic: restarts
   warren: >-
