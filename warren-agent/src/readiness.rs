@@ -25,7 +25,7 @@ use crate::{
     network::{Listener, listeners},
 };
 
-/// Default time that a container may run without listening. It does not end while the container is starting.
+/// Default time that a container may run without listening, after its start.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between checks without a reported change, on nodes with probes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,6 +47,8 @@ pub(crate) struct Criteria {
     /// Whether it becomes ready without listening on any of its declared ports, which is then worth a message.
     reports_silence: bool,
     timeout: Duration,
+    /// Whether the service has set the timeout.
+    has_stated_timeout: bool,
     /// Whether the timeout also applies to the first success of the health check.
     must_pass: bool,
     /// Whether a sysctl takes its IPv6 address away, although it can still listen on `::`.
@@ -72,6 +74,7 @@ impl Criteria {
             settling: (settles && check.is_none()).then_some(Settling { timeout }),
             reports_silence: settles && !ports.is_empty(),
             timeout: timeout.unwrap_or(TIMEOUT).max(start_period.unwrap_or_default()),
+            has_stated_timeout: timeout.is_some(),
             must_pass: check.is_some_and(|check| !check.keep_unhealthy) && is_asked(ReadinessCondition::Health),
             disables_ipv6: spec.sysctls.get("net.ipv6.conf.all.disable_ipv6").is_some_and(|value| value != "0"),
             has_udp: false,
@@ -249,10 +252,12 @@ impl WatchedContainer {
                 "" if is_unproven => "has not passed a health check",
                 missing => missing,
             };
-            if missing.is_empty() || settles_in.is_some() {
+            // The default timeout begins when the start is over. A stated one includes the start, and limits it.
+            let is_excused = starts_within.is_some() && !self.wanted.has_stated_timeout;
+            if missing.is_empty() || settles_in.is_some() || is_excused {
                 silent_since = Instant::now();
-            } else if silent_since.elapsed() >= self.wanted.timeout && starts_within.is_none() {
-                return format!("{missing} after {} s", silent_since.elapsed().as_secs());
+            } else if silent_since.elapsed() >= self.wanted.timeout {
+                return format!("{missing} after {} s", self.wanted.timeout.as_secs());
             }
 
             if (readiness.ipv4 || readiness.ipv6) && !self.start.admit(&expected) {

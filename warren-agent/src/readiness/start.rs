@@ -1,5 +1,5 @@
-//! Decides for how long a container is *starting*: it may be migrating its data, so nothing counts against it, and only a
-//! command stops it. See ADR 81. No I/O, no clock.
+//! Decides for how long a container is *starting*: it may be migrating its data, so nothing counts against it, and no
+//! verdict stops it. See ADR 81. No I/O, no clock.
 //!
 //! A server that migrates looks like a worker that will never listen. What tells them apart is the service's past: a
 //! container is starting until it has done what the last ready one did, or its time is up. It is never starting and ready

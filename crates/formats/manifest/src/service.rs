@@ -194,7 +194,7 @@ workload! {
         serve_unready: Option<bool> => serve_unready,
         /// Whether published ports use the node's own containers, if it has any. These see the client's address.
         prefer_local: Option<bool> => prefer_local,
-        /// Time after which a container that is not ready has failed. Default: 5m, or the progress deadline while it is starting.
+        /// Time after which a container that is not ready has failed. Default: 5m from the end of its start.
         ready_timeout: Option<Duration> => container.ready_timeout,
         /// Time for requests in progress before the stop signal. Default: until they have ended, at most 30s.
         drain_delay: Option<Duration> => drain_delay,

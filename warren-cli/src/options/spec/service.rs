@@ -118,7 +118,7 @@ pub(crate) struct ServiceOptions {
     #[arg(long, value_enum, ignore_case = true, value_name = "CONDITION", help_heading = "Updates")]
     readiness: Option<Readiness>,
     /// How long a container may run without listening on its declared TCP ports, or without passing a health check,
-    /// before it is replaced [default: 5m, or the progress deadline while it is starting]
+    /// before it is replaced [default: 5m from the end of its start]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     ready_timeout: Option<pbjson_types::Duration>,
     /// Time for requests in progress, from when a container gets no new connections to its stop signal [default: until
