@@ -238,7 +238,7 @@ impl WatchedContainer {
                 continue;
             };
             let expected = expectation();
-            self.start.note_ports(&found, began.elapsed());
+            let proves_in = self.start.note_ports(&expected, &found, began.elapsed());
             let starts_within = self.start.advance(&expected, &found, health(), self.age + began.elapsed());
             if self.ignores_listeners() {
                 // They were read only for the start.
@@ -280,7 +280,7 @@ impl WatchedContainer {
                 None => POLL_INTERVAL,
             };
             // Do not sleep beyond the timeout.
-            let next_end = [settles_in, starts_within].into_iter().flatten().min();
+            let next_end = [proves_in, settles_in, starts_within].into_iter().flatten().min();
             let left = next_end.unwrap_or(self.wanted.timeout.saturating_sub(silent_since.elapsed()));
             let pause = pause.min(left.max(RECHECK_DELAYS[1]));
             checks = match tokio::time::timeout(pause, hint.notified()).await {

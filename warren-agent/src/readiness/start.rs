@@ -16,6 +16,8 @@ use crate::network::{Listener, directory::Tables};
 /// Time from the beginning of a watch in which a port that is not declared shows that a container is a server. A later one
 /// is more likely that of a debugger.
 const LEARNING_TIME: Duration = Duration::from_secs(600);
+/// How long such a port must stay open. Workers open some for a moment, as for a transfer or to find a free one.
+const PROOF_TIME: Duration = Duration::from_secs(2);
 
 /// What the cluster expects of the containers of a service. It can change while one starts.
 #[derive(Clone, Debug, Default)]
@@ -50,6 +52,8 @@ pub(crate) struct Start {
     has_writable_mount: bool,
     /// The service's `ready_timeout`.
     ready_timeout: Option<Duration>,
+    /// A port that is not declared and has not been open for long, and when in the watch it was first seen.
+    unproven_port: Option<(u32, Duration)>,
     status: v1::Startup,
 }
 
@@ -101,6 +105,7 @@ impl Start {
             delays_readiness: has_no_condition && spec.health_check.is_none(),
             has_writable_mount: spec.mounts.iter().any(is_writable),
             ready_timeout: Some(span(spec.ready_timeout)).filter(|timeout| !timeout.is_zero()),
+            unproven_port: None,
             status,
         }
     }
@@ -163,14 +168,31 @@ impl Start {
 
     /// Adds the declared ones of the ports that are open now. Of the others, only the first is noted, as proof that it is
     /// a server: they may come and go, and each change of the status is a write of the managers.
-    pub(super) fn note_ports(&mut self, found: &BTreeSet<Listener>, watched_for: Duration) {
+    ///
+    /// Returns when to look again, if a port has yet to show that it stays open.
+    pub(super) fn note_ports(
+        &mut self,
+        expected: &Expectation,
+        found: &BTreeSet<Listener>,
+        watched_for: Duration,
+    ) -> Option<Duration> {
         let open = Vec::from_iter(open_ports(found).into_iter().map(u32::from));
         let mut ports = BTreeSet::from_iter(self.status.listened_ports.iter().copied());
         ports.extend(self.declared_among(&open));
-        if ports.is_empty() && self.needs_listeners(watched_for) {
-            ports.extend(open.iter().min());
-        }
         self.status.listened_ports = Vec::from_iter(ports);
+
+        let seen_before = self.unproven_port.take().filter(|(port, _)| open.contains(port));
+        if !self.status.listened_ports.is_empty() || !self.needs_listeners(watched_for) {
+            return None;
+        }
+        let (port, seen_at) = seen_before.unwrap_or((*open.iter().min()?, watched_for));
+        let is_known_server = !expected.listened_ports().is_empty();
+        if is_known_server || watched_for >= seen_at + PROOF_TIME {
+            self.status.listened_ports.push(port);
+            return None;
+        }
+        self.unproven_port = Some((port, seen_at));
+        Some(seen_at + PROOF_TIME - watched_for)
     }
 
     fn has_yet_to_listen(&self, expected: &Expectation, found: &BTreeSet<Listener>) -> bool {

@@ -25,7 +25,7 @@ impl Start {
         health: v1::Health,
         up: Duration,
     ) -> Option<Duration> {
-        self.note_ports(found, up);
+        self.note_ports(expected, found, up);
         self.advance(expected, found, health, up)
     }
 }
@@ -115,9 +115,22 @@ fn an_overdue_container_settles_unless_it_has_lost_all_declared_ports() {
 fn ports_that_come_and_go_do_not_change_the_status() {
     let mut start = start(&spec(Settled), &[80]);
     for listeners in [&["0.0.0.0:9100"][..], &["0.0.0.0:80"], &["0.0.0.0:40001"], &[]] {
-        start.look(&after_one_on(&[]), &found(listeners), Unspecified, SOON);
+        start.look(&after_one_on(&[80]), &found(listeners), Unspecified, SOON);
     }
     assert_eq!(start.status().listened_ports, [80, 9100]);
+}
+
+#[test]
+fn a_port_that_is_open_for_a_moment_does_not_make_a_worker_a_server() {
+    let (mut start, expected) = (start(&spec(Settled), &[]), after(Past::Unknown));
+    let open = found(&["0.0.0.0:40001"]);
+    assert_eq!(start.note_ports(&expected, &open, Duration::ZERO), Some(PROOF_TIME));
+    assert_eq!(start.note_ports(&expected, &found(&[]), PROOF_TIME), None);
+    assert_eq!(start.note_ports(&expected, &open, SOON), Some(PROOF_TIME), "it begins anew");
+    assert!(start.status().listened_ports.is_empty());
+
+    start.note_ports(&expected, &open, SOON + PROOF_TIME);
+    assert_eq!(start.status().listened_ports, [40001]);
 }
 
 #[test]
