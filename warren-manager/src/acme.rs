@@ -526,6 +526,7 @@ mod tests {
             created_at: day(0),
             updated_at: day(0),
             spec: v1::IngressSpec { name: "site".to_owned(), rules, ..Default::default() },
+            is_paused_by_operator: false,
             certification: Certification::default(),
         };
         let id = CertificateIdentifier { authority_key_identifier: "authority".into(), serial: "1".into() };

@@ -135,6 +135,7 @@ mod tests {
             created_at: Timestamp(1),
             updated_at: Timestamp(1),
             spec,
+            is_paused_by_operator: false,
             certification: Certification::default(),
         });
         let (mut state, changes) = (State::default(), vec![Change::PutIngress { ingress, expected: Expected::Absent }]);

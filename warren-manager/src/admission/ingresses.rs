@@ -210,17 +210,33 @@ impl IngressRules<'_> {
         let now = self.0.environment.now();
         let id = IngressId::generate(&*self.0.environment);
         let certification = Certification::default();
-        Ingress { id, stack, version: 0, created_at: now, updated_at: now, spec, certification }
+        Ingress {
+            id,
+            stack,
+            version: 0,
+            created_at: now,
+            updated_at: now,
+            spec,
+            is_paused_by_operator: false,
+            certification,
+        }
     }
 
-    /// Returns the change that creates or updates the ingress of this name, unchecked; `None` if it is the same.
+    /// Returns the change that creates or updates the ingress of this name, unchecked; `None` if it is the same. An
+    /// operator's pause stays: it is most likely there for this very deployment.
     pub(crate) fn planned(&self, state: &State, stack: &Stack, spec: v1::IngressSpec) -> Result<Option<Change>, Error> {
-        let spec = validate::ingress_spec(Some(spec))?;
-        let (ingress, expected) = match state.ingress_named(stack, &spec.name) {
+        let mut spec = validate::ingress_spec(Some(spec))?;
+        let known = state.ingress_named(stack, &spec.name);
+        let kept_pause = known.filter(|known| known.is_paused_by_operator).and_then(|known| known.spec.pause);
+        let is_paused_by_operator = spec.pause.is_none() && kept_pause.is_some();
+        spec.pause = spec.pause.or(kept_pause);
+
+        let (ingress, expected) = match known {
             Some(known) if without_defaults(&known.spec) == without_defaults(&spec) => return Ok(None),
             Some(known) => {
                 let updated_at = self.0.environment.now();
-                (Ingress { updated_at, spec, ..Ingress::clone(known) }, Expected::Version(known.version))
+                let ingress = Ingress { updated_at, spec, is_paused_by_operator, ..Ingress::clone(known) };
+                (ingress, Expected::Version(known.version))
             }
             None => (self.first(stack.clone(), spec), Expected::Absent),
         };

@@ -475,7 +475,19 @@ fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
         let (created_at, updated_at) = (certificate.created_at, certificate.updated_at);
         let (spec, certification) = (v1::IngressSpec::default(), certificate.certification.clone());
         let (stack, version) = (Stack::DEFAULT, certificate.version);
-        (id.clone(), Arc::new(Ingress { id, stack, version, created_at, updated_at, spec, certification }))
+        (
+            id.clone(),
+            Arc::new(Ingress {
+                id,
+                stack,
+                version,
+                created_at,
+                updated_at,
+                spec,
+                is_paused_by_operator: false,
+                certification,
+            }),
+        )
     });
     ingresses.chain(challenged).collect()
 }

@@ -15,7 +15,7 @@ use crate::{
     clock::Timestamp,
     faults, lookup,
     messages::validate,
-    state::{Change, Expected, Ingress, State, Transaction},
+    state::{Change, Expected, Ingress, SCHEMA_21, State, Transaction},
 };
 
 #[derive(Clone, Debug)]
@@ -79,7 +79,10 @@ impl Ingresses {
             return self.shown_now(&stack.qualify(&spec.name));
         }
         let known = known?;
-        let ingress = Ingress { updated_at: self.0.environment.now(), spec, ..Ingress::clone(&known) };
+        let mut ingress = Ingress { updated_at: self.0.environment.now(), spec, ..Ingress::clone(&known) };
+        if ingress.spec.pause != known.spec.pause {
+            ingress.is_paused_by_operator = ingress.spec.pause.is_some() && state.schema() >= SCHEMA_21;
+        }
         IngressRules(&self.0.admission).check(&state, &ingress, Some(&known.spec))?;
         if known.spec == ingress.spec {
             return Ok(self.shown(&known, &state));

@@ -141,6 +141,7 @@ mod tests {
                 created_at: Timestamp(1),
                 updated_at: Timestamp(1),
                 spec: v1::IngressSpec { name, rules, pause, ..Default::default() },
+                is_paused_by_operator: false,
                 certification: Certification::default(),
             };
             apply(&mut state, [Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }]);

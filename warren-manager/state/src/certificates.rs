@@ -279,6 +279,7 @@ mod tests {
             created_at: Timestamp(1),
             updated_at: Timestamp(1),
             spec: v1::IngressSpec { name: "site".to_owned(), tls, ..Default::default() },
+            is_paused_by_operator: false,
             certification: Certification::default(),
         };
         Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }

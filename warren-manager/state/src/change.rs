@@ -9,7 +9,7 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
-    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, ScalingStep, Sealed,
+    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, SCHEMA_21, ScalingStep, Sealed,
     SealedAuthority, Secret, Service, SessionChange, StackChange, Status, TRACES, TlsCertificate, TokenRole,
     TransferStep, Volume, schema_of,
 };
@@ -362,8 +362,16 @@ impl Change {
         const _: fn(Manager) = |Manager { id: _, hostname: _, created_at: _, voter: _ }| {};
         const _: fn(JoinToken) = |JoinToken { hash: _, role: _, created_at: _, expires_at: _ }| {};
         const _: fn(Cluster) = |Cluster { id: _, created_at: _, network: _, authority: _, lock: _, rotation: _ }| {};
-        const _: fn(Ingress) =
-            |Ingress { id: _, version: _, stack: _, created_at: _, updated_at: _, spec: _, certification: _ }| {};
+        const _: fn(Ingress) = |Ingress {
+                                    id: _,
+                                    version: _,
+                                    stack: _,
+                                    created_at: _,
+                                    updated_at: _,
+                                    spec: _,
+                                    is_paused_by_operator: _,
+                                    certification: _,
+                                }| {};
         const _: fn(Certification) =
             |Certification { challenges: _, dns_records: _, failures: _, retry_at: _, problem: _, is_forced: _ }| {};
         const _: fn(NewContainer) =

@@ -30,6 +30,10 @@ pub struct Ingress {
     pub updated_at: Timestamp,
     /// What users set, including its unique name.
     pub spec: v1::IngressSpec,
+    /// Whether the spec's `pause` was set on this ingress alone, and not by applying a file. A file without one then
+    /// leaves it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused_by_operator: bool,
     /// The request for its certificate. A change of the hosts or TLS settings resets all of it except the challenges
     /// and DNS records.
     #[serde(default)]
@@ -280,6 +284,7 @@ mod tests {
             created_at: Timestamp(1),
             updated_at: Timestamp(1),
             spec: v1::IngressSpec { name, rules, tls: Some(tls), ..Default::default() },
+            is_paused_by_operator: false,
             certification: Certification::default(),
         };
         let put = |it: &Ingress| Change::PutIngress { ingress: Box::new(it.clone()), expected: Expected::Any };
@@ -310,6 +315,7 @@ mod tests {
                 created_at: at,
                 updated_at: at,
                 spec,
+                is_paused_by_operator: false,
                 certification,
             };
             Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }

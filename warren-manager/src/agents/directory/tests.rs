@@ -195,6 +195,7 @@ fn nodes_answer_the_challenges_of_certificates() {
         created_at: Timestamp(1),
         updated_at: Timestamp(1),
         spec: v1::IngressSpec { name: "site".to_owned(), tls: Some(tls), ..Default::default() },
+        is_paused_by_operator: false,
         certification: Certification::default(),
     };
     let (ingresses, _) = sent(Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Absent });
@@ -228,8 +229,16 @@ fn http_is_redirected_once_the_certificate_exists() {
         let (name, basic_auth_secret) = (id.to_owned(), basic_auth_secret.to_owned());
         let spec = v1::IngressSpec { name, tls: Some(tls), basic_auth_secret, ..Default::default() };
         let (created_at, updated_at, certification) = (Timestamp(1), Timestamp(1), Certification::default());
-        let ingress =
-            Ingress { id: id.into(), stack: Stack::DEFAULT, version: 0, created_at, updated_at, spec, certification };
+        let ingress = Ingress {
+            id: id.into(),
+            stack: Stack::DEFAULT,
+            version: 0,
+            created_at,
+            updated_at,
+            spec,
+            is_paused_by_operator: false,
+            certification,
+        };
         Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Absent }
     };
     let put_secret = |name: &str| {

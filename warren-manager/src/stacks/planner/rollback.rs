@@ -104,7 +104,9 @@ impl Planner<'_> {
             RecordedObject::Certificate(certificate, _) => self.restore_certificate(certificate)?,
             RecordedObject::Service(service) => self.restore_service(service, stale.remove(&name.name).is_some())?,
             RecordedObject::Ingress(ingress) => {
-                let change = IngressRules(self.admission).planned(self.before, self.stack, ingress.spec.clone())?;
+                let mut spec = ingress.spec.clone();
+                spec.pause.take_if(|_| ingress.is_paused_by_operator);
+                let change = IngressRules(self.admission).planned(self.before, self.stack, spec)?;
                 change.map_or(Ok(()), |change| self.push(change))?;
             }
         }

@@ -8,7 +8,16 @@ use crate::{
 fn ingress(stack: &str, spec: v1::IngressSpec) -> Change {
     let (id, stack) = (format!("{stack}{}", spec.name).as_str().into(), stack.parse().expect("a stack"));
     let (at, certification) = (Timestamp(1), Certification::default());
-    let ingress = Ingress { id, stack, version: 0, created_at: at, updated_at: at, spec, certification };
+    let ingress = Ingress {
+        id,
+        stack,
+        version: 0,
+        created_at: at,
+        updated_at: at,
+        spec,
+        is_paused_by_operator: false,
+        certification,
+    };
     Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }
 }
 

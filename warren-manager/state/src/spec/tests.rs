@@ -178,8 +178,16 @@ fn nodes_get_all_names_of_an_ingress_qualified() {
     for (stack, name, qualified) in [("prod", "a", "prod/a"), ("prod", "", ""), ("default", "a", "a")] {
         let (stack, spec) = (stack.parse().expect("a stack"), naming(name));
         let (at, certification) = (Timestamp(1), Certification::default());
-        let ingress =
-            Ingress { id: "i".into(), stack, version: 0, created_at: at, updated_at: at, spec, certification };
+        let ingress = Ingress {
+            id: "i".into(),
+            stack,
+            version: 0,
+            created_at: at,
+            updated_at: at,
+            spec,
+            is_paused_by_operator: false,
+            certification,
+        };
         assert_eq!(ingress.qualified_spec(), naming(qualified));
     }
 }

@@ -200,6 +200,7 @@ fn object_change() -> impl Strategy<Value = Change> {
             tls: has_tls.then(|| v1::IngressTls { secret_name: "secret0".to_owned(), ..Default::default() }),
             ..Default::default()
         },
+        is_paused_by_operator: false,
         certification: Certification::default(),
     });
     let certificate =
