@@ -131,7 +131,7 @@ impl Checks {
         }
         let mut reported = None;
         loop {
-            let checked_at = Instant::now();
+            let (checked_at, ports) = (Instant::now(), startup().listened_ports);
             let result = self.check(&probe, &tracker).await;
             if result.is_err() && self.pauses.excuses(&subject.stack, checked_at) {
                 tokio::time::sleep(interval).await;
@@ -163,7 +163,13 @@ impl Checks {
                 Health::Healthy | Health::Unhealthy => interval,
             };
             // Jitter keeps containers that were started together from being checked together.
-            tokio::time::sleep(pause.mul_f64(rand::random_range(0.9..1.1))).await;
+            let pause = pause.mul_f64(rand::random_range(0.9..1.1));
+            if tracker.health() == Health::Starting {
+                // Clients may be waiting, and a new port is the likeliest sign that the next check passes.
+                let _ = tokio::time::timeout(pause, until_other_ports(&startup, &ports)).await;
+            } else {
+                tokio::time::sleep(pause).await;
+            }
         }
     }
 
@@ -182,6 +188,13 @@ impl Checks {
         });
         self.metrics.record(kind(&probe.check), result.is_ok(), began.elapsed());
         result
+    }
+}
+
+async fn until_other_ports(startup: impl Fn() -> v1::Startup, known: &[u32]) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(25);
+    while startup().listened_ports == known {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

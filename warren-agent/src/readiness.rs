@@ -47,8 +47,8 @@ pub(crate) struct Criteria {
     /// Whether it becomes ready without listening on any of its declared ports, which is then worth a message.
     reports_silence: bool,
     timeout: Duration,
-    /// Whether the service has set the timeout.
-    has_stated_timeout: bool,
+    /// The service's `ready_timeout`.
+    stated_timeout: Option<Duration>,
     /// Whether the timeout also applies to the first success of the health check.
     must_pass: bool,
     /// Whether a sysctl takes its IPv6 address away, although it can still listen on `::`.
@@ -74,7 +74,7 @@ impl Criteria {
             settling: (settles && check.is_none()).then_some(Settling { timeout }),
             reports_silence: settles && !ports.is_empty(),
             timeout: timeout.unwrap_or(TIMEOUT).max(start_period.unwrap_or_default()),
-            has_stated_timeout: timeout.is_some(),
+            stated_timeout: timeout,
             must_pass: check.is_some_and(|check| !check.keep_unhealthy) && is_asked(ReadinessCondition::Health),
             disables_ipv6: spec.sysctls.get("net.ipv6.conf.all.disable_ipv6").is_some_and(|value| value != "0"),
             has_udp: false,
@@ -99,11 +99,6 @@ impl Criteria {
     /// Whether the container is ready as soon as it runs.
     pub(crate) fn is_immediate(&self) -> bool {
         !self.needs_listeners() && !self.is_healthy
-    }
-
-    /// Returns the readiness of a container that has just started.
-    pub(crate) fn at_start(&self) -> v1::Readiness {
-        v1::Readiness { ipv4: self.is_immediate(), ipv6: self.is_immediate(), ..Default::default() }
     }
 
     /// Returns how much longer a container that has been `up` so long is settling, and ends that for good if it is not.
@@ -245,6 +240,9 @@ impl WatchedContainer {
                 found.clear();
             }
 
+            if self.start.has_caught_up(&expected) {
+                self.wanted.settling = None;
+            }
             let settles_in = self.wanted.settle(&found, began.elapsed());
             let mut readiness = self.wanted.assess(&found, &self.addresses, health());
             let is_unproven = self.wanted.must_pass && health() == v1::Health::Starting;
@@ -253,7 +251,7 @@ impl WatchedContainer {
                 missing => missing,
             };
             // The default timeout begins when the start is over. A stated one includes the start, and limits it.
-            let is_excused = starts_within.is_some() && !self.wanted.has_stated_timeout;
+            let is_excused = starts_within.is_some() && self.wanted.stated_timeout.is_none();
             if missing.is_empty() || settles_in.is_some() || is_excused {
                 silent_since = Instant::now();
             } else if silent_since.elapsed() >= self.wanted.timeout {
@@ -405,9 +403,9 @@ mod tests {
             let found = if listens { found(&["[::]:80"]) } else { BTreeSet::new() };
             let is = wanted.assess(&found, &[], health);
             assert_eq!((is.ipv4, is.ipv6), (is_ready, is_ready), "{condition:?} {listens} {health:?}");
-            assert_eq!(wanted.at_start().ipv4, condition == Running);
+            assert_eq!(wanted.is_immediate(), condition == Running);
         }
-        assert!(wanted(&[], Unspecified, false).at_start().ipv4);
+        assert!(wanted(&[], Unspecified, false).is_immediate());
         assert!(wanted(&[80], OnHealth, true).ports().is_empty());
     }
 
@@ -421,7 +419,7 @@ mod tests {
             (&[], &["127.0.0.1:81"], 5),
         ] {
             let mut wanted = wanted(ports, ReadinessCondition::Settled, false);
-            assert!(!wanted.at_start().ipv4);
+            assert!(!wanted.is_immediate());
             let mut is_ready = |listeners: &[&str], up| {
                 wanted.settle(&found(listeners), Duration::from_secs(up));
                 wanted.assess(&found(listeners), &[], v1::Health::Unspecified).ipv4

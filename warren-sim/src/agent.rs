@@ -32,6 +32,10 @@ pub(crate) struct Container {
     pub(crate) image: String,
     pub(crate) state: ContainerState,
     stopping: bool,
+    /// Id of the container that must end before it starts, or empty.
+    predecessor: String,
+    /// Whether it only waits for that.
+    is_prepared: bool,
     /// The volumes that it writes to.
     volumes: Directories,
     /// Whether it has a volume with a lease.
@@ -285,6 +289,8 @@ impl Agent {
                 state,
                 image: assignment.spec.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
                 stopping,
+                predecessor: assignment.predecessor.clone(),
+                is_prepared: false,
                 volumes: assignment
                     .volumes
                     .iter()
@@ -353,9 +359,12 @@ impl Agent {
         if inner.alone_since.is_none_or(|since| now < since + ALONE_AFTER) {
             return;
         }
-        let ended = inner.containers.iter_mut().filter(|(_, container)| {
+        let present = inner.containers.values().filter(|container| !container.has_ended());
+        let succeeded = BTreeSet::from_iter(present.map(|container| container.predecessor.clone()));
+        let ended = inner.containers.iter_mut().filter(|(id, container)| {
             let has_ended = matches!(container.state, ContainerState::Complete | ContainerState::Failed);
             has_ended
+                && !succeeded.contains(*id)
                 && !container.has_exclusive_volume
                 && !container.stopping
                 && !Program::of(&container.image).is_job()
@@ -403,6 +412,9 @@ impl Agent {
         let exit = program.exit(self.shared.is_calm(), |range| self.roll(range));
         tokio::spawn(async move {
             tokio::time::sleep(takes).await;
+            while agent.awaits_predecessor(&id) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
             if agent.inner().containers.get(&id).is_some_and(|container| !container.stopping) {
                 agent.set(&id, ContainerState::Running);
             }
@@ -411,6 +423,20 @@ impl Agent {
                 agent.set(&id, how);
             }
         });
+    }
+
+    /// Whether a container must wait for its predecessor's end. It is reported as prepared when it begins to.
+    fn awaits_predecessor(&self, id: &str) -> bool {
+        let mut inner = self.inner();
+        let Some(container) = inner.containers.get(id) else { return false };
+        let is_in_the_way = inner.containers.get(&container.predecessor).is_some_and(|other| !other.has_ended());
+        let waits = is_in_the_way && !container.stopping && !container.has_ended();
+        if waits != container.is_prepared {
+            inner.containers.entry(id.to_owned()).and_modify(|container| container.is_prepared = waits);
+            inner.unsent.push(id.to_owned());
+            self.wakeup.notify_one();
+        }
+        waits
     }
 
     fn stop(&self, id: String) {
@@ -452,6 +478,7 @@ impl Agent {
                     started_at: time(container.since),
                     finished_at: time(container.ended),
                     addresses: vec![container.address.clone()],
+                    startup: Some(v1::Startup { is_prepared: container.is_prepared, ..Default::default() }),
                     ..Default::default()
                 }),
             })

@@ -104,7 +104,7 @@ impl Start {
             must_listen: criteria.listens,
             delays_readiness: has_no_condition && spec.health_check.is_none(),
             has_writable_mount: spec.mounts.iter().any(is_writable),
-            ready_timeout: Some(span(spec.ready_timeout)).filter(|timeout| !timeout.is_zero()),
+            ready_timeout: criteria.stated_timeout,
             unproven_port: None,
             status,
         }
@@ -132,6 +132,13 @@ impl Start {
         }
         self.status.is_starting = false;
         None
+    }
+
+    /// Whether it has listened on all declared ports that the last ready container has, and there are some. Clients need
+    /// not wait for the other declared ports then, which that one has done without.
+    pub(super) fn has_caught_up(&self, expected: &Expectation) -> bool {
+        let former = self.declared_among(expected.listened_ports());
+        !former.is_empty() && former.iter().all(|port| self.status.listened_ports.contains(port))
     }
 
     /// Returns whether a container that meets its criteria may be ready. If so, its start is over.

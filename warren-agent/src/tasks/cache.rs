@@ -160,7 +160,7 @@ mod tests {
         let cache = Cache::open(directory.path()).expect("opens");
         let assignment = v1::Assignment { container_id: "a".to_owned(), slot: 3, ..Default::default() };
         let runtime = Some(v1::Timing { healthy_nanos: 9, ..Default::default() });
-        let startup = Some(v1::Startup { is_starting: true, listened_ports: vec![22] });
+        let startup = Some(v1::Startup { is_starting: true, listened_ports: vec![22], is_prepared: false });
         let status = v1::ContainerStatus { exit_code: Some(7), pid: 42, runtime, startup, ..Default::default() };
         cache.store("a", || CachedContainer::new(assignment.clone(), status.clone(), "unhealthy".to_owned()));
         let stored = fs::read_to_string(directory.path().join("a.json")).expect("readable");

@@ -87,6 +87,8 @@ pub struct Supervisor {
     deleted_volumes: BTreeSet<String>,
     /// Restarts by the node itself, while no manager is reachable.
     alone: Alone,
+    /// The predecessor of each container that has one.
+    predecessors: BTreeMap<String, String>,
     /// Containers with a lease, and its length.
     leased: BTreeMap<String, Duration>,
     /// Those of them that were stopped because their lease has expired.
@@ -223,10 +225,13 @@ impl Supervisor {
             sequence: None,
             deleted_volumes: BTreeSet::new(),
             alone: Alone::default(),
+            predecessors: BTreeMap::new(),
             leased: BTreeMap::new(),
             expired: BTreeSet::new(),
         };
-        for CachedContainer { assignment, status, failing, is_suspended, .. } in supervisor.shared.cache.load() {
+        let cached = supervisor.shared.cache.load();
+        supervisor.announce(cached.iter().map(|container| &container.assignment));
+        for CachedContainer { assignment, status, failing, is_suspended, .. } in cached {
             supervisor.shared.board.set_suspended(&assignment.container_id, is_suspended);
             if !failing.is_empty() {
                 supervisor.shared.board.set_failing(&assignment.container_id, &failing);
@@ -270,6 +275,7 @@ impl Supervisor {
             self.workers.values().for_each(|worker| worker.renew(&renewed));
         }
         self.shared.files.kept.discard(&message.deleted_volumes);
+        self.announce(&message.changed);
         for assignment in message.changed {
             self.begin(assignment, None);
         }
@@ -306,6 +312,9 @@ impl Supervisor {
             if assignment.desired_state() == ContainerState::Removed {
                 continue;
             }
+            if self.is_succeeded(&id) {
+                continue;
+            }
             // It may run on another node by now.
             if self.leased.contains_key(&id) || lease::can_move(&assignment) {
                 continue;
@@ -316,6 +325,15 @@ impl Supervisor {
                 self.restart_container(assignment, &status, failures);
             }
         }
+    }
+
+    /// Whether another container is about to take a container's place, or has started in it and may have migrated its data.
+    fn is_succeeded(&self, id: &str) -> bool {
+        let mut successors = self.predecessors.iter().filter(|(_, predecessor)| *predecessor == id);
+        successors.any(|(successor, _)| {
+            let has_started = self.shared.board.get(successor).is_some_and(|status| status.started_at.is_some());
+            has_started || self.workers.get(successor).is_some_and(|worker| !worker.is_finished())
+        })
     }
 
     /// Notes in the status of running containers which ports of their service are not published on this node.
@@ -371,10 +389,20 @@ impl Supervisor {
         lease::of(assignment).is_some_and(|lease| self.shared.leases.is_expired(lease))
     }
 
+    /// Records containers before any of them gets its worker, which would take an unknown predecessor for ended.
+    fn announce<'a>(&self, assignments: impl IntoIterator<Item = &'a v1::Assignment>) {
+        for assignment in assignments.into_iter().filter(|it| !self.assigned.contains(&it.container_id)) {
+            self.shared.writers.add(assignment);
+        }
+    }
+
     fn begin(&mut self, assignment: v1::Assignment, cached: Option<&v1::ContainerStatus>) {
         let id = assignment.container_id.clone();
         if let Some(lease) = lease::of(&assignment) {
             self.leased.insert(id.clone(), lease);
+        }
+        if !assignment.predecessor.is_empty() {
+            self.predecessors.insert(id.clone(), assignment.predecessor.clone());
         }
         let to_run = assignment.desired_state() != ContainerState::Removed;
         if !self.assigned.insert(id.clone()) {
@@ -512,6 +540,7 @@ impl Supervisor {
             self.workers.remove(&id);
             self.alone.forget(&id);
             self.leased.remove(&id);
+            self.predecessors.remove(&id);
             self.expired.remove(&id);
             self.shared.files.release(&id);
             self.shared.board.forget(&id);

@@ -3,6 +3,7 @@
 mod join;
 mod prepare;
 mod stop;
+mod succession;
 mod suspend;
 mod trace;
 mod watch;
@@ -331,13 +332,13 @@ impl Worker {
     fn adopt(&mut self, pid: u32, is_certain: bool) {
         // This has an effect only if the cached assignment could not be read.
         self.resolve_check(&v1::HealthCheck::default());
-        let at_start = self.readiness().at_start();
+        // The previous agent has ended right after the start. Without a readiness, it would count as ready.
+        let known = self.shared.board.get(&self.id).unwrap_or_default();
+        if known.state() == ContainerState::Starting && known.readiness.is_none() {
+            self.note_first_readiness();
+        }
         self.note(|status| {
             status.pid = pid;
-            // The previous agent has ended right after the start. Without a readiness, it would count as ready.
-            if status.state() == ContainerState::Starting {
-                status.readiness.get_or_insert(at_start);
-            }
             // If the cached status could not be read, the kernel's routes still have its addresses.
             if status.addresses.is_empty() {
                 status.addresses = self.shared.network.addresses_of(&self.id).iter().map(ToString::to_string).collect();
@@ -609,6 +610,8 @@ impl Worker {
     }
 
     fn exited(&mut self, code: i32) {
+        // First, because its successor's clients wait, and the notes below go to the disk.
+        self.shared.writers.note_exit(&self.id);
         self.ended.cancel();
         self.note(|status| {
             status.exit_code = Some(code);

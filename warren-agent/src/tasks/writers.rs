@@ -1,6 +1,6 @@
-//! Lets a new container wait for writers that the managers no longer know.
+//! Lets a new container wait for its predecessor, and for writers that the managers no longer know.
 //!
-//! The scheduler orders the writers that have records. After a restore or a new join, the node gets in one message the
+//! The scheduler orders all other writers that have records. After a restore or a new join, the node gets in one message the
 //! containers to start and the news that others, still running on the same files, are not assigned. The same
 //! holds for a restart, whose predecessor must have unmounted their root file system.
 
@@ -18,6 +18,7 @@ struct ContainerWrites {
     /// Host paths, and as relative paths the ids of other volumes and of a kept root.
     places: Vec<PathBuf>,
     is_assigned: bool,
+    has_exited: bool,
 }
 
 impl Writers {
@@ -26,8 +27,9 @@ impl Writers {
         let mounts = assignment.spec.iter().flat_map(|spec| &spec.mounts).filter(|mount| !mount.read_only);
         let root = Some(&assignment.root_id).filter(|root| !root.is_empty()).map(PathBuf::from);
         let places = mounts.filter_map(|mount| place(mount, &assignment.volumes)).chain(root).collect();
+        let writes = ContainerWrites { places, is_assigned: true, has_exited: false };
         self.0.send_modify(|all| {
-            all.insert(assignment.container_id.clone(), ContainerWrites { places, is_assigned: true });
+            all.insert(assignment.container_id.clone(), writes);
         });
     }
 
@@ -35,7 +37,11 @@ impl Writers {
         self.0.send_modify(|all| all.get_mut(id).into_iter().for_each(|writer| writer.is_assigned = false));
     }
 
-    /// Records that a container has no process any more.
+    pub(super) fn note_exit(&self, id: &str) {
+        self.0.send_modify(|all| all.get_mut(id).into_iter().for_each(|writer| writer.has_exited = true));
+    }
+
+    /// Records that a container has been cleaned up.
     pub(super) fn remove(&self, id: &str) {
         self.0.send_if_modified(|all| all.remove(id).is_some());
     }
@@ -43,6 +49,16 @@ impl Writers {
     /// Whether a container has this root.
     pub(super) fn has_root(&self, root: &str) -> bool {
         self.0.borrow().values().any(|writer| writer.places.iter().any(|place| place == root))
+    }
+
+    /// Returns when a container has no process any more, and will get none.
+    pub(super) async fn exit_of(&self, id: &str) {
+        let _ = self.0.subscribe().wait_for(|all| all.get(id).is_none_or(|writer| writer.has_exited)).await;
+    }
+
+    /// Returns when a container has been cleaned up.
+    pub(super) async fn removal_of(&self, id: &str) {
+        let _ = self.0.subscribe().wait_for(|all| !all.contains_key(id)).await;
     }
 
     /// Returns when no unassigned container can write where this one will.

@@ -66,6 +66,7 @@ fn drained(state: &State, node: &NodeId, leaving: &[&Arc<Container>], now: Times
             pinned: container.pinned.clone(),
             failures: 0,
             beside: None,
+            starts_after: false,
             at: now,
         }))
     });

@@ -171,6 +171,7 @@ impl JobPlanner<'_> {
                 replaces: !run.attempts.is_empty(),
                 failures: run.attempts.len() as u32,
                 beside: None,
+                starts_after: false,
             }),
             RunStep::RetryAt(at) => plan.wake(&self.job.id, at),
             RunStep::Wait => {

@@ -25,6 +25,8 @@ pub struct Creation {
     pub failures: u32,
     /// The container of the same slot that keeps serving until this one is ready.
     pub beside: Option<ContainerId>,
+    /// Whether that one serves only until this one is prepared, and must end before it starts.
+    pub starts_after: bool,
 }
 
 impl Creation {
@@ -39,6 +41,7 @@ impl Creation {
             pinned: self.pinned.clone(),
             failures: self.failures,
             beside: self.beside.clone(),
+            starts_after: self.starts_after,
             at,
         };
         match self.revision {

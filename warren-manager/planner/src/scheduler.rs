@@ -29,7 +29,7 @@ use warren_manager_state::{
 use warren_proto::v1;
 use warren_spec::{Controller, Controllers};
 
-pub use self::{refusal::Refusal, suitability::runs_image};
+pub use self::{refusal::Refusal, successors::waits_for_predecessors_end, suitability::runs_image};
 use self::{
     refusal::{count, explain, words},
     replicas::Replicas,
@@ -45,6 +45,7 @@ mod missing_data;
 pub mod rebalance;
 mod refusal;
 mod replicas;
+mod successors;
 mod suitability;
 #[cfg(test)]
 mod tests;
@@ -138,7 +139,7 @@ struct ReplicaCount {
 }
 
 /// A node during a scheduling round.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Candidate {
     node: Arc<Node>,
     /// Why the node accepts no containers at all.
@@ -217,8 +218,8 @@ impl Candidate {
     }
 
     /// Takes the resources of a container that the node already has.
-    fn add(&mut self, container: &Container) {
-        self.take(container.revision.resources.reservations, has_address(container), &host_ports(container));
+    fn add(&mut self, state: &State, container: &Container) {
+        self.take(successors::own_reservations(state, container), has_address(container), &host_ports(container));
     }
 
     /// Returns why the node cannot take a container. A round only adds containers, so a node that refuses one also
@@ -293,7 +294,7 @@ impl Candidate {
 }
 
 /// Where volumes are and which ones are in use, updated during the round.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Claims {
     places: BTreeMap<VolumeId, NodeId>,
     held: BTreeSet<VolumeId>,
@@ -395,7 +396,7 @@ pub fn can_reserve(state: &State, node: &NodeId, reservations: Amounts) -> bool 
             state
                 .containers_on(&node.id)
                 .filter(|other| other.holds_resources())
-                .for_each(|other| candidate.add(other));
+                .for_each(|other| candidate.add(state, other));
             candidate.lacks(reservations).is_none()
         })
 }
@@ -409,18 +410,21 @@ pub fn has_room_without(
     standing: impl Fn(&NodeId) -> Standing,
 ) -> bool {
     let Some(node) = gone.node.as_ref().and_then(|node| state.node(node)) else { return false };
-    let mut candidate = Candidate::new(node, standing(&node.id));
+    fits_without(state, node, standing(&node.id), gone, waiting)
+        && storage_obstacle(state, &Writers::new(state, standing), waiting).is_none()
+}
+
+/// Whether a pending container would fit on a node if another container were gone, whoever else writes to its storage.
+fn fits_without(state: &State, node: &Arc<Node>, standing: Standing, gone: &Container, waiting: &Container) -> bool {
+    let mut candidate = Candidate::new(node, standing);
     let others = || state.containers_on(&node.id).filter(|other| other.holds_resources() && other.id != gone.id);
-    others().for_each(|other| candidate.add(other));
+    others().for_each(|other| candidate.add(state, other));
     let limit = by_slot::service_of(state, waiting).and_then(|service| {
         let own = others().filter(|other| other.service == service.id).map(Arc::as_ref);
         Replicas::new(state, service, own, |_| Some(0)).limit_reached(0, Some(waiting.slot))
     });
     let is_eligible = waiting.pinned.as_ref().is_none_or(|pinned| *pinned == node.id);
-    is_eligible
-        && limit.is_none()
-        && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
-        && storage_obstacle(state, &Writers::new(state, standing), waiting).is_none()
+    is_eligible && limit.is_none() && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
 }
 
 impl Round {
@@ -436,7 +440,7 @@ impl Round {
                 if !container.holds_resources() {
                     continue;
                 }
-                candidate.add(container);
+                candidate.add(state, container);
                 let outlook = Outlook::of(state, container);
                 if outlook == Outlook::Leaving {
                     continue;
@@ -477,6 +481,7 @@ impl Round {
     fn place_all(mut self, state: &State, mut waiting: Vec<&Arc<Container>>) -> Placements {
         waiting
             .sort_by(|a, b| (a.created_at, &a.service, a.slot, &a.id).cmp(&(b.created_at, &b.service, b.slot, &b.id)));
+        self.place_successors(state, &mut waiting);
         self.avoid_failures(state, &waiting);
         let is_alike = |a: &&Arc<Container>, b: &&Arc<Container>| {
             (&a.revision, a.pinned.is_some()) == (&b.revision, b.pinned.is_some())
@@ -501,7 +506,7 @@ impl Round {
 
     /// Whether all nodes refuse a container, for the reasons that its status gives.
     fn is_still_refused(&self, state: &State, container: &Container) -> bool {
-        if container.status.state != ContainerState::Pending {
+        if container.status.state != ContainerState::Pending || state.awaited_predecessor(container).is_some() {
             return false;
         }
         let nodes = self.candidates.len();

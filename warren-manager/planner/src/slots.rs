@@ -3,8 +3,8 @@
 //!
 //! Managers never restart a container that has ended, but replace it by a new one in its slot. (Only a node that
 //! reaches no manager restarts containers in place, ADR 23.) To replace a container that serves, the new one is started
-//! beside it and must be ready before the old one is stopped. Where the two would conflict, the old one is stopped
-//! first.
+//! beside it and must be ready before the old one is stopped. Where the two would conflict, the new one is only
+//! prepared beside it, and starts when the old one has ended.
 
 pub(super) mod slot;
 pub(super) mod turns;

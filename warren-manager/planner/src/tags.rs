@@ -171,7 +171,7 @@ impl TagWatch {
             // A deployment gets its verdict first. One that has failed waits for just such a fix.
             let is_deploying = state.active_deployment(&service.id).is_some_and(|it| it.failure().is_none());
             // A container that is starting may be in the middle of a migration.
-            let is_starting = state.containers_of(&service.id).any(|it| it.is_live() && it.status.is_starting());
+            let is_starting = state.containers_of(&service.id).any(|it| it.is_starting());
             if is_new
                 && *first_at + min_age <= *last_at
                 && !is_deploying

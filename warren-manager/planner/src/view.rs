@@ -3,8 +3,8 @@
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, Service, State, duration,
-    ids::NodeId,
+    Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, SCHEMA_21, Service, State,
+    duration, ids::NodeId,
 };
 use warren_proto::v1::{DeploymentPhase, MountType, ScalingPhase};
 
@@ -145,11 +145,34 @@ impl<'a> ServiceView<'a> {
     }
 
     fn is_tied_to_node(&self, container: &Container) -> bool {
-        let Service { stack, spec, .. } = &**self.service;
-        let shares_network =
-            !spec.container.network_of.is_empty() || self.state.guests_of(stack, &spec.name).count() > 0;
+        let spec = &self.service.spec;
         let waits_for_node = !duration(&spec.lost_after.unwrap_or_default()).is_zero();
-        container.pinned.is_some() || spec.mode == Mode::Job || shares_network || waits_for_node
+        container.pinned.is_some() || spec.mode == Mode::Job || self.shares_network() || waits_for_node
+    }
+
+    fn shares_network(&self) -> bool {
+        let Service { stack, spec, .. } = &**self.service;
+        !spec.container.network_of.is_empty() || self.state.guests_of(stack, &spec.name).next().is_some()
+    }
+
+    /// Whether the successor of a container that must stop first is prepared on its node while it still serves (ADR 83).
+    pub(super) fn prepares_successor_of(&self, old: &Container) -> bool {
+        let Some(node) = old.node.as_ref().and_then(|node| self.state.node(node)) else { return false };
+        // An earlier agent would start the successor at once.
+        let is_supported = node.agent_schema.is_some_and(|schema| self.state.schema().min(schema.get()) >= SCHEMA_21);
+        let is_outdated = old.revision.number != self.service.generation;
+        let moves = self.must_move(old) || self.moves_for_shutdown(old);
+        // A guest joins the namespace of a running owner, and loses it with that owner.
+        if !is_supported || !is_outdated || moves || self.shares_network() {
+            return false;
+        }
+
+        // Keeping the node must not undo what the scheduler would do for a spread, an affinity or a rebalance.
+        let has_other_node = self.state.nodes().any(|other| other.id != node.id && self.can_take_over(other));
+        let deployment = self.state.active_deployment(&self.service.id);
+        let is_release = deployment.is_some_and(|it| it.is_trial || it.restores.is_some());
+        let is_placed_anywhere = self.service.spec.is_single() && self.service.spec.placement.is_none();
+        old.pinned.is_some() || !has_other_node || (is_release && is_placed_anywhere)
     }
 
     /// Whether a new container can start before the one that it replaces is stopped.
@@ -158,12 +181,11 @@ impl<'a> ServiceView<'a> {
         self.service.spec.update_policy().bounds(1, may_overlap).surge > 0
     }
 
-    /// Whether a service that is waking need not wait until a container has stopped, because it takes over nothing.
-    pub(super) fn may_wake_beside(&self, stopping: &Container) -> bool {
-        self.state.phase_of(&self.service.id) == ScalingPhase::Waking
-            && stopping.desired != Desired::Running
-            && stopping.root.is_none()
-            && self.starts_first()
+    /// Whether a slot that is wanted again, after a sleep or a scale-in, need not wait until its last container has stopped,
+    /// because the next one takes over nothing from it. A Compose service that wakes takes over its files.
+    pub(super) fn may_start_beside(&self, stopping: &Container) -> bool {
+        let has_slept = self.state.phase_of(&self.service.id) == ScalingPhase::Waking && stopping.root.is_none();
+        stopping.desired != Desired::Running && (has_slept || stopping.is_scaled_in) && self.starts_first()
     }
 
     /// Whether a container is being drained or stopped on a node that is not down.
@@ -180,7 +202,7 @@ impl<'a> ServiceView<'a> {
 
     fn is_starting(&self, container: &Container) -> bool {
         let is_down = |node: &NodeId| (self.standing)(node).health == Health::Down;
-        container.is_live() && container.status.is_starting() && !container.node.as_ref().is_some_and(is_down)
+        container.is_starting() && !container.node.as_ref().is_some_and(is_down)
     }
 
     /// Whether a container is starting, and would be stopped only because a verdict has rolled its deployment back. It may

@@ -282,6 +282,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         failures: container.failures,
         traceparent: state.trace_of(container).to_owned(),
         inherited_copies: inherited.map(|(mount, copy)| (mount.target.clone(), copy.id.to_string())).collect(),
+        predecessor: container.predecessor.as_ref().map(ToString::to_string).unwrap_or_default(),
         root_id: container.root.as_ref().map(ToString::to_string).unwrap_or_default(),
         ipv6_for_ports: ipv6_for_ports(state, &container.revision.spec, &container.revision.ports),
         at_most_once,

@@ -374,8 +374,17 @@ impl Change {
                                 }| {};
         const _: fn(Certification) =
             |Certification { challenges: _, dns_records: _, failures: _, retry_at: _, problem: _, is_forced: _ }| {};
-        const _: fn(NewContainer) =
-            |NewContainer { id: _, service: _, generation: _, slot: _, pinned: _, failures: _, beside: _, at: _ }| {};
+        const _: fn(NewContainer) = |NewContainer {
+                                         id: _,
+                                         service: _,
+                                         generation: _,
+                                         slot: _,
+                                         pinned: _,
+                                         failures: _,
+                                         beside: _,
+                                         starts_after: _,
+                                         at: _,
+                                     }| {};
         const _: fn(TlsCertificate) = |certificate| {
             let TlsCertificate {
                 id: _,

@@ -14,8 +14,8 @@ use warren_rollout::{container::keeps_unhealthy, restart::Exit};
 use warren_spec::Stack;
 
 use super::{
-    DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, SCHEMA_18,
-    SCHEMA_19, SCHEMA_21, Service, State, Volume,
+    DRAINING, HISTORY, Mode, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17,
+    SCHEMA_18, SCHEMA_19, SCHEMA_21, Service, State, Volume,
 };
 use crate::{
     clock::Timestamp,
@@ -54,6 +54,10 @@ pub struct Container {
     pub failures: u32,
     /// Set if restarts keep its root file system and hostname: the first container that had them.
     pub root: Option<ContainerId>,
+    /// The container of its slot that must end before it starts. It is prepared on that one's node meanwhile (ADR 83).
+    pub predecessor: Option<ContainerId>,
+    /// Whether it was told to stop when its service had lost its slot.
+    pub is_scaled_in: bool,
 }
 
 impl Container {
@@ -78,6 +82,18 @@ impl Container {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == Desired::Running && !self.status.state.is_terminal()
+    }
+
+    /// Whether it should run, and [is starting](Status::is_starting).
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        self.is_live() && self.status.is_starting()
+    }
+
+    /// Whether it is to start when `other` has ended.
+    #[must_use]
+    pub fn follows(&self, other: &Self) -> bool {
+        self.predecessor.as_ref() == Some(&other.id)
     }
 
     /// Whether it is not ready because it is unhealthy, and is not replaced for that.
@@ -123,6 +139,9 @@ pub struct NewContainer {
     /// The container of its slot that keeps running until this one is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<ContainerId>,
+    /// Whether `beside` is its [predecessor](Container::predecessor), and so runs only until this one is prepared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_after: bool,
     /// Time of creation.
     pub at: Timestamp,
 }
@@ -563,6 +582,11 @@ impl State {
         self.containers_in_slot(container).filter(|other| other.is_live())
     }
 
+    /// Returns a container's predecessor, unless that has ended.
+    pub fn awaited_predecessor(&self, container: &Container) -> Option<&Arc<Container>> {
+        self.container(container.predecessor.as_ref()?).filter(|predecessor| predecessor.holds_resources())
+    }
+
     /// Whether a container's slot has a live container of a later revision.
     pub fn has_successor(&self, container: &Container) -> bool {
         self.live_in_slot(container).any(|live| live.revision.number > container.revision.number)
@@ -604,7 +628,7 @@ impl State {
 
     /// Creates a container from a revision of its service. Rejected if the service's generation has changed.
     pub(super) fn create(&mut self, new: &NewContainer, revision: u64) -> Result<(), Rejection> {
-        let NewContainer { id, service, generation, slot, pinned, failures, beside, at } = new;
+        let NewContainer { id, service, generation, slot, pinned, failures, beside, starts_after, at } = new;
         let gone = || Rejection::Conflict(format!("service {service}"));
         let owner = self.services.get(service).ok_or_else(gone)?;
         let revision = self.revisions.get(&(service.clone(), revision)).filter(|_| owner.generation == *generation);
@@ -623,6 +647,8 @@ impl State {
             revision: revision.cloned().ok_or_else(|| Rejection::Conflict(owner.label()))?,
             failures: *failures,
             root: None,
+            predecessor: beside.clone().filter(|_| *starts_after),
+            is_scaled_in: false,
         };
         self.add_to_slot(container, beside.as_ref())
     }
@@ -673,7 +699,7 @@ impl State {
                 elsewhere(volume)
                     || volume.is_locked()
                     || self.unfinished_restore(volume).is_some()
-                    || (volume.exclusive && self.is_held(volume))
+                    || (volume.exclusive && self.holders(volume).any(|holder| !container.follows(holder)))
             })
         {
             return;
@@ -710,15 +736,21 @@ impl State {
     }
 
     pub(super) fn want_drained(&mut self, id: &ContainerId) {
-        self.update(id, |container| {
-            if container.desired == Desired::Running {
-                container.desired = Desired::Draining;
-            }
-        });
+        self.want(id, Desired::Draining);
     }
 
     pub(super) fn want_removed(&mut self, id: &ContainerId) {
-        self.update(id, |container| container.desired = Desired::Removed);
+        self.want(id, Desired::Removed);
+    }
+
+    fn want(&mut self, id: &ContainerId, desired: Desired) {
+        let Some(known) = self.container(id).filter(|known| known.desired != Desired::Removed) else { return };
+        let service = self.service(&known.service).filter(|it| self.schema() >= SCHEMA_21 && it.spec.mode != Mode::Job);
+        let is_scaled_in = service.is_some_and(|service| !self.mode_of(service).has_slot(known.slot));
+        self.update(id, |container| {
+            container.desired = desired;
+            container.is_scaled_in |= is_scaled_in;
+        });
     }
 
     pub(super) fn observe(&mut self, id: &ContainerId, node: &NodeId, status: &Status) {

@@ -128,6 +128,8 @@ pub fn container(id: &str, service: &Service, slot: u32, created_at: u64) -> Con
         revision: revision(service),
         failures: 0,
         root: None,
+        predecessor: None,
+        is_scaled_in: false,
     }
 }
 

@@ -379,6 +379,7 @@ fn create(id: &str, generation: u64, slot: u32) -> Change {
         pinned: None,
         failures: 0,
         beside: None,
+        starts_after: false,
         at,
     })
 }

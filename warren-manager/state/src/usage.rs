@@ -109,11 +109,14 @@ impl State {
     /// Whether a container that is assigned to a node and has not ended uses the volume.
     #[must_use]
     pub fn is_held(&self, volume: &Volume) -> bool {
-        let uses = |container: &&Arc<Container>| {
+        self.holders(volume).next().is_some()
+    }
+
+    pub(crate) fn holders<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Arc<Container>> {
+        self.containers.values().filter(|container| {
             container.holds_resources()
                 && *container.stack() == volume.stack
                 && needed_volumes(&container.revision.spec).any(|name| name == volume.name)
-        };
-        self.containers.values().any(|container| uses(&container))
+        })
     }
 }

@@ -94,7 +94,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         ended: agent.ended(),
         conditions: None,
         supports_stacks: agent.supports_stacks,
-        schema: if agent.supports_stacks { 19 } else { 0 },
+        schema: if agent.supports_stacks { 21 } else { 0 },
         supports_transfers: agent.supports_stacks,
         volumes: agent.directories(),
         lists_volumes: true,

@@ -108,6 +108,7 @@ fn waiting(services: u32, replicas: u32, template: &v1::ServiceSpec) -> State {
                 pinned: None,
                 failures: 0,
                 beside: None,
+                starts_after: false,
                 at: Timestamp(1),
             })
         }));

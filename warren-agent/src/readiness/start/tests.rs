@@ -14,7 +14,7 @@ fn spec(condition: ReadinessCondition) -> v1::ContainerSpec {
 }
 
 fn start(spec: &v1::ContainerSpec, declared: &[u32]) -> Start {
-    Start::new(spec, &Criteria::new(spec, declared), v1::Startup { is_starting: true, listened_ports: Vec::new() })
+    Start::new(spec, &Criteria::new(spec, declared), v1::Startup { is_starting: true, ..Default::default() })
 }
 
 impl Start {

@@ -79,6 +79,7 @@ impl Worker {
         self.note_in_memory(|status| status.image_digest = image.target().to_owned());
         self.unpack(&image).await?;
         removing.run_until_cancelled(self.fetch_files(&spec)).await.unwrap_or(Err(Ending::Cancelled))?;
+        self.await_predecessor_before_mounts().await?;
         removing.run_until_cancelled(self.wait_for_writers()).await.ok_or(Ending::Cancelled)?;
         self.create_bind_sources(&spec)?;
         self.resolve_check(&image.health_check);
@@ -348,6 +349,7 @@ impl Worker {
         if let Some(size) = terminal {
             Execution::first(self.shared.containerd.clone(), &self.id).resize(&size).await.map_err(failed)?;
         }
+        self.await_predecessor_before_start().await?;
         let began = Instant::now();
         let started = tokio::time::timeout(limit, self.shared.containerd.start_task(&self.id)).await;
         let started = match started {

@@ -92,13 +92,13 @@ impl Worker {
             };
             match cleaned {
                 Ok(()) => {
-                    self.shared.writers.remove(&self.id);
                     tokio::task::block_in_place(|| self.shared.logs.ended(&self.id));
                     self.shared.secrets.remove(&self.id);
                     self.shared.files.remove_copies(&self.id).await;
                     let (volumes, id) = (self.shared.volumes.clone(), self.id.clone());
                     // A panic is logged, and affects only the volume.
                     let _ = tokio::task::spawn_blocking(move || volumes.release(&id)).await;
+                    self.shared.writers.remove(&self.id);
                     if self.assignment.as_ref().is_some_and(|assignment| !assignment.root_id.is_empty()) {
                         Arc::clone(&self.shared).remove_unneeded_roots().await;
                     }

@@ -166,7 +166,7 @@ impl Worker {
         let expected =
             self.assignment.as_ref().map(|assignment| expectation(&self.shared, assignment)).unwrap_or_default();
         let health = self.shared.board.get(&self.id).unwrap_or_default().health();
-        let mut start = self.start_from(v1::Startup { is_starting: true, listened_ports: Vec::new() });
+        let mut start = self.start_from(v1::Startup { is_starting: true, ..Default::default() });
         start.advance(&expected, &BTreeSet::new(), health, Duration::ZERO);
 
         let is_ready = self.readiness().is_immediate() && start.admit(&expected);
@@ -196,7 +196,7 @@ impl Worker {
         let mut reported = known.clone().zip(startup.clone());
         let was_ready = known.is_some_and(|known| known.ipv4 || known.ipv6);
         // The previous agent may have ended before it has noted the start.
-        let startup = startup.unwrap_or(v1::Startup { is_starting: !was_ready, listened_ports: Vec::new() });
+        let startup = startup.unwrap_or(v1::Startup { is_starting: !was_ready, ..Default::default() });
         let was_adopted = !self.is_started_by_this_agent() && started_at.is_some();
         let age = if was_adopted { unix(Some(now())).saturating_sub(unix(started_at)) } else { Duration::ZERO };
         let subject = readiness::WatchedContainer {

@@ -128,7 +128,7 @@ impl RecentChanges<'_> {
     /// Whether a new container of an active deployment is starting.
     fn is_starting(&self, service: &Service, deployment: &Deployment) -> bool {
         let mut new = self.state.containers_of(&service.id).filter(|it| it.revision.number == deployment.to);
-        deployment.is_active() && new.any(|container| container.is_live() && container.status.is_starting())
+        deployment.is_active() && new.any(|container| container.is_starting())
     }
 
     /// Whether a rollback would undo a deployment, and nothing else. It passes over restarts, to the release before them.

@@ -129,6 +129,7 @@ fn slot(restart: v1::RestartCondition, history: &[(ContainerState, u32)]) -> Sta
             pinned: None,
             failures,
             beside: Some("c1".into()),
+            starts_after: false,
             at: Timestamp(at),
         };
         let assign = Change::Assign { id: new.id.clone(), node: "a".into(), at: new.at };

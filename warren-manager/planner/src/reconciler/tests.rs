@@ -587,7 +587,7 @@ proptest! {
             // A node that comes back still runs containers that were replaced, until its agent has stopped them.
             let comes_back = |c: &Container| c.desired == Desired::Removed && c.node == Some("a".into());
             let mut slots = BTreeMap::<u32, usize>::new();
-            for container in not_ended.filter(|c| !comes_back(c)) {
+            for container in not_ended.filter(|c| !comes_back(c) && !c.is_scaled_in) {
                 if container.node.as_ref().is_none_or(|node| world.health(node) == Health::Ready) {
                     *slots.entry(container.slot).or_default() += 1;
                 }

@@ -58,6 +58,8 @@ pub(super) enum SlotProgress<'a> {
     Up(&'a Container),
     /// This container serves, and is to be replaced when it is its turn.
     Outdated(&'a Container),
+    /// This container serves, and its successor is prepared to start once it has ended.
+    Prepared(&'a Container),
     /// It is being filled, or one container is taking over from another.
     Changing,
     /// No node has room for its container of the target revision. `former` serves meanwhile.
@@ -171,15 +173,20 @@ impl<'a> Slot<'a> {
         if former.len() > 1 {
             return SlotProgress::Changing;
         }
-        // A successor may have been started and have ended already. Without a surge, such a container only seems newer:
-        // a leader whose clock was ahead created it before schema 19.
-        let mut successors = self.containers.iter().take_while(|container| container.id != serving.id);
-        let Some(last) = successors.find(|container| may_surge && self.ended_by_itself(container)) else {
+        // A successor may have been started or prepared, and have ended already. Otherwise such a container only seems
+        // newer: a leader whose clock was ahead created it before schema 19.
+        let is_successor = |container: &Container| may_surge || container.follows(serving);
+        let mut later = self.containers.iter().take_while(|container| container.id != serving.id);
+        let Some(last) = later.find(|container| is_successor(container) && self.ended_by_itself(container)) else {
             return SlotProgress::Outdated(serving);
         };
         match self.replaced_at(view, last) {
             Some(due) if due > now => plan.wake(&view.service.id, due),
-            Some(_) => plan.create.push(self.creation(view, Some(last), Some(serving))),
+            Some(_) if may_surge => plan.create.push(self.creation(view, Some(last), Some(serving))),
+            Some(_) if view.prepares_successor_of(serving) => {
+                plan.create.push(self.preparation(view, Some(last), serving));
+            }
+            Some(_) => return SlotProgress::Outdated(serving),
             // The successor has completed its task, so the old container is not needed any more.
             None if !last.status.state.is_failure() => view.release(plan, serving),
             // The restart policy allows no further attempt. The old container keeps running, and the slot its turn.
@@ -196,7 +203,7 @@ impl<'a> Slot<'a> {
             !container.status.state.is_terminal()
                 && container.node.is_some()
                 && (!view.is_lost(container) || container.desired == Desired::Running)
-                && !view.may_wake_beside(container)
+                && !view.may_start_beside(container)
         };
         if self.containers.iter().any(stays) {
             return SlotProgress::Changing;
@@ -258,7 +265,18 @@ impl<'a> Slot<'a> {
             replaces: after.is_some(),
             failures: after.map_or(0, |last| last.exit().failures()),
             beside: beside.map(|container| container.id.clone()),
+            starts_after: false,
         }
+    }
+
+    /// Like [`Self::creation`], for a container that is only prepared while its predecessor serves.
+    pub(super) fn preparation(
+        &self,
+        view: &ServiceView<'_>,
+        after: Option<&Container>,
+        predecessor: &Container,
+    ) -> Creation {
+        Creation { starts_after: true, ..self.creation(view, after, Some(predecessor)) }
     }
 
     /// Deletes the records of removed containers that never had a node, and of ended containers except for the newest
@@ -311,6 +329,9 @@ fn hand_over<'a>(
         None if is_up => SlotProgress::Up(stays),
         // It may never recover, and must not hold up a drain or a rollback.
         None if stays.stays_unhealthy() && !is_on_trial() => SlotProgress::Idle,
+        Some(former) if stays.follows(former) && stays.status.is_prepared() && !releases_any => {
+            SlotProgress::Prepared(former)
+        }
         former if stays.status.state == ContainerState::Pending && !releases_any => {
             SlotProgress::Stranded { pending: stays, former }
         }

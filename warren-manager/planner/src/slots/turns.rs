@@ -35,6 +35,8 @@ pub(super) struct Turns<'a> {
     /// When the turns end of the slots that are up, but are still watched or in their delay.
     resting: Vec<Timestamp>,
     outdated: Vec<(&'a Slot<'a>, &'a Container)>,
+    /// Containers that serve, and whose successors wait only for their end.
+    succeeded: Vec<&'a Container>,
     /// Containers that no node has room for, each with the one that serves in its slot.
     stranded: Vec<(&'a Slot<'a>, &'a Container, Option<&'a Container>)>,
 }
@@ -49,8 +51,8 @@ impl Pace {
 
 impl<'a> Turns<'a> {
     pub(super) fn new(view: &'a ServiceView<'a>, pace: &'a Pace) -> Self {
-        let (resting, outdated, stranded) = Default::default();
-        Self { view, pace, busy: 0, surge: 0, unavailable: 0, resting, outdated, stranded }
+        let (resting, outdated, succeeded, stranded) = Default::default();
+        Self { view, pace, busy: 0, surge: 0, unavailable: 0, resting, outdated, succeeded, stranded }
     }
 
     pub(super) fn add(&mut self, slot: &'a Slot<'a>, progress: SlotProgress<'a>) {
@@ -64,6 +66,10 @@ impl<'a> Turns<'a> {
             }
             SlotProgress::Outdated(container) => self.outdated.push((slot, container)),
             SlotProgress::Stranded { pending, former } => self.stranded.push((slot, pending, former)),
+            SlotProgress::Prepared(former) => {
+                self.busy += 1;
+                self.succeeded.push(former);
+            }
             SlotProgress::Changing => {
                 let serves = slot.live().any(|container| view.serves(container));
                 let extra = (slot.live().count() + leaving).saturating_sub(1) as u32;
@@ -77,13 +83,19 @@ impl<'a> Turns<'a> {
     /// Begins as many turns as the bounds allow.
     pub(super) fn begin_next(mut self, plan: &mut ReconcilePlan) {
         let RollingBounds { surge, mut unavailable, parallelism } = self.pace.bounds;
-        if self.make_room(plan) || self.blocker().is_some() {
-            return;
-        }
         // A node without room does not delay the others, unless this very update has left its slot empty.
         let is_outdated = |ended: &Container| self.outdated.iter().any(|(_, it)| it.revision == ended.revision);
         let emptied = self.empty().filter(|(slot, _)| slot.pinned.is_none() || slot.ended().any(is_outdated));
         unavailable = unavailable.saturating_sub(emptied.count() as u32);
+        // The bounds may allow a surge by now, of which a successor that waits cannot make use.
+        for former in self.succeeded.iter().take(unavailable.max(1).saturating_sub(self.unavailable) as usize) {
+            self.view.release(plan, former);
+            self.unavailable += 1;
+        }
+
+        if self.make_room(plan) || self.blocker().is_some() {
+            return;
+        }
         let turns = parallelism.min(surge + unavailable);
         if self.busy >= turns {
             return;
@@ -96,7 +108,11 @@ impl<'a> Turns<'a> {
                 plan.create.push(slot.creation(self.view, None, Some(container)));
                 self.surge += 1;
             } else if self.unavailable < unavailable {
-                self.view.release(plan, container);
+                if surge == 0 && self.view.prepares_successor_of(container) {
+                    plan.create.push(slot.preparation(self.view, None, container));
+                } else {
+                    self.view.release(plan, container);
+                }
                 self.unavailable += 1;
             } else {
                 return;
@@ -147,8 +163,13 @@ impl<'a> Turns<'a> {
         }
         let (blocker, has_made_room) = (self.blocker(), self.has_made_room());
         let beside = self.stranded.iter().filter_map(|&(slot, pending, former)| Some((slot, former?, pending)));
+        // Only its own predecessor keeps a container from the other nodes.
+        let blocker = blocker.filter(|pending| state.awaited_predecessor(pending).is_none());
         let elsewhere = self.outdated.iter().filter_map(|&(slot, former)| Some((slot, former, blocker?)));
         let next = beside.chain(elsewhere).find(|(_, former, pending)| {
+            if pending.follows(former) {
+                return scheduler::waits_for_predecessors_end(state, former, pending, standing);
+            }
             self.view.must_move(former) || (!has_made_room && self.fits_without(former, pending))
         });
         let Some((_, former, _)) = next.filter(|(slot, former, _)| self.has_turn(plan, slot, former, 1)) else {

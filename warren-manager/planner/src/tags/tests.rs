@@ -111,7 +111,7 @@ fn a_new_digest_waits_for_a_container_that_is_starting() {
     let assign = Change::Assign { id: "c".into(), node: "n".into(), at: Timestamp(1) };
     apply(&mut state, [Change::PutNode(Box::new(node("n", 1, 1))), create, assign]);
     for (at, is_starting, updates) in [(0, true, 0), (60, false, 1)] {
-        let startup = Some(v1::Startup { is_starting, listened_ports: Vec::new() });
+        let startup = Some(v1::Startup { is_starting, ..Default::default() });
         let status = Box::new(Status { startup, ..Status::new(ContainerState::Running, "", Timestamp(2)) });
         apply(&mut state, [Change::Observe { id: "c".into(), node: "n".into(), status }]);
         assert_eq!(round(&mut watch, &state, at, &found("new")), (1, updates));

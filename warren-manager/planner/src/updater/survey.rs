@@ -94,8 +94,7 @@ impl<'a> SurveyedSlot<'a> {
     /// Counts how many of these it has reached: a new container is starting, it is ready, and the old one is gone. The first
     /// gives a start its whole time, however long the pull has taken.
     pub(super) fn milestones(&self) -> usize {
-        let is_starting =
-            self.slot.live().any(|new| new.revision.number == self.slot.target && new.status.is_starting());
+        let is_starting = self.slot.live().any(|new| new.revision.number == self.slot.target && new.is_starting());
         usize::from(is_starting || self.is_ready) + usize::from(self.is_ready) + usize::from(self.is_updated())
     }
 

@@ -12,6 +12,12 @@ impl Status {
     pub fn is_starting(&self) -> bool {
         self.state == ContainerState::Running && self.startup.as_ref().is_some_and(|startup| startup.is_starting)
     }
+
+    /// Whether its start waits for nothing but the end of its predecessor.
+    #[must_use]
+    pub fn is_prepared(&self) -> bool {
+        self.startup.as_ref().is_some_and(|startup| startup.is_prepared)
+    }
 }
 
 impl State {
@@ -76,7 +82,7 @@ mod tests {
         apply(&mut state, [Change::RaiseSchema(SCHEMA), Change::PutNode(Box::new(node("n", 1, 1))), put(web.clone())]);
         let run = |state: &mut State, web: &Service, slot: u32, health, listened_ports| {
             let id = ContainerId::from(slot.to_string());
-            let startup = Some(v1::Startup { is_starting: health == Starting, listened_ports });
+            let startup = Some(v1::Startup { is_starting: health == Starting, listened_ports, is_prepared: false });
             let status = Box::new(Status { health, startup, ..Status::new(ContainerState::Running, "", at) });
             let create = Change::CreateContainer(Box::new(container(id.as_str(), web, slot, 1)));
             let assign = Change::Assign { id: id.clone(), node: "n".into(), at };

@@ -37,6 +37,10 @@ pub(crate) struct StoredContainer {
     failures: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     root: Option<ContainerId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    predecessor: Option<ContainerId>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_scaled_in: bool,
     /// Host-mode ports that the container holds on its node. Stored only after its service was deleted; until then they
     /// are the service's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -63,6 +67,8 @@ impl StoredContainer {
             generation: container.revision.number,
             failures: container.failures,
             root: container.root.clone(),
+            predecessor: container.predecessor.clone(),
+            is_scaled_in: container.is_scaled_in,
             ports: Vec::new(),
         }
     }
@@ -108,6 +114,8 @@ impl StoredContainer {
             revision,
             failures: self.failures,
             root: self.root,
+            predecessor: self.predecessor,
+            is_scaled_in: self.is_scaled_in,
         }
     }
 }

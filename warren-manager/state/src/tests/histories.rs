@@ -46,7 +46,17 @@ fn container_change() -> impl Strategy<Value = Change> {
             move |(id, service, generation, slot, beside)| {
                 let (id, service) = (id.as_str().into(), service.as_str().into());
                 let beside = beside.map(|id| id.as_str().into());
-                Change::Create(NewContainer { id, service, generation, slot, pinned: None, failures: 0, beside, at })
+                Change::Create(NewContainer {
+                    id,
+                    service,
+                    generation,
+                    slot,
+                    pinned: None,
+                    failures: 0,
+                    beside,
+                    starts_after: false,
+                    at,
+                })
             }
         ),
         (container_id.clone(), node_id.clone()).prop_map(move |(id, node)| Change::Assign {
@@ -339,6 +349,7 @@ fn follow_ups(state: &State) -> Vec<Change> {
             pinned: None,
             failures: 0,
             beside: None,
+            starts_after: false,
             at,
         };
         changes.push(Change::Create(new.clone()));

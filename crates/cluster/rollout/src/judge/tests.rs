@@ -74,7 +74,7 @@ fn a_start_is_progress_unless_it_is_one_of_a_crash_loop() {
         let mut container = v1::Container { failures, ..since(seconds, 1, Running) };
         let status = container.status.get_or_insert_default();
         status.readiness = Some(v1::Readiness::default());
-        status.startup = Some(v1::Startup { is_starting: true, listened_ports: Vec::new() });
+        status.startup = Some(v1::Startup { is_starting: true, ..Default::default() });
         container
     };
     let failed_after = |seconds| {

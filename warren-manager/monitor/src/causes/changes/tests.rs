@@ -127,7 +127,7 @@ fn no_rollback_is_advised_while_a_release_is_starting() {
     let told_if = |is_starting| {
         let new = container("new", &Service { generation: 2, ..db(1) }, 2, 1);
         let assign = Change::Assign { id: "new".into(), node: "n".into(), at: THEN };
-        let startup = Some(v1::Startup { is_starting, listened_ports: Vec::new() });
+        let startup = Some(v1::Startup { is_starting, ..Default::default() });
         let status = Box::new(Status { startup, ..Status::new(ContainerState::Running, "", THEN) });
         let run = Change::Observe { id: "new".into(), node: "n".into(), status };
         told(1, [release(2, "next"), Change::CreateContainer(Box::new(new)), assign, run])

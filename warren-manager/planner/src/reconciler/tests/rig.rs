@@ -152,6 +152,7 @@ impl Rig {
             let state = match it.revision.spec.image.as_str() {
                 _ if it.desired == Desired::Removed => ContainerState::Shutdown,
                 "slow" => ContainerState::Preparing,
+                _ if world.state.awaited_predecessor(it).is_some() => return Some(prepared(it, world.now)),
                 "done" => ContainerState::Complete,
                 "brief" if it.status.serves() => ContainerState::Failed,
                 _ => ContainerState::Running,
@@ -182,6 +183,15 @@ impl Rig {
     }
 }
 
+/// Returns the report that a container only waits for its predecessor.
+fn prepared(container: &Container, now: u64) -> Change {
+    let node = container.node.as_ref().expect("a node");
+    let mut report = observe(container.id.as_str(), node.as_str(), ContainerState::Starting, now);
+    let Change::Observe { status, .. } = &mut report else { unreachable!() };
+    status.startup = Some(v1::Startup { is_prepared: true, ..Default::default() });
+    report
+}
+
 /// Returns the report that a container is unhealthy and not ready.
 pub(super) fn unhealthy(container: &Container, state: ContainerState, now: u64) -> Change {
     let mut report = observe(container.id.as_str(), container.node.as_ref().expect("a node").as_str(), state, now);
@@ -198,6 +208,6 @@ pub(super) fn not_listening(container: &Container, is_starting: bool, now: u64) 
     let Change::Observe { status, .. } = &mut report else { unreachable!() };
     let message = "not listening".to_owned();
     status.readiness = Some(Readiness { ipv4: false, ipv6: false, message, since: Timestamp(now) });
-    status.startup = Some(v1::Startup { is_starting, listened_ports: Vec::new() });
+    status.startup = Some(v1::Startup { is_starting, ..Default::default() });
     report
 }

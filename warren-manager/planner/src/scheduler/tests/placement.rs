@@ -50,7 +50,16 @@ impl Site {
         for &slot in slots {
             self.created += 1;
             let (service, beside) = (Arc::new(self.web()), self.in_slot(slot));
-            let creation = Creation { service, revision, slot, pinned: None, replaces: false, failures: 0, beside };
+            let creation = Creation {
+                service,
+                revision,
+                slot,
+                pinned: None,
+                replaces: false,
+                failures: 0,
+                beside,
+                starts_after: false,
+            };
             apply(&mut self.state, [creation.change(format!("c{:03}", self.created).into(), Timestamp(self.created))]);
         }
         let (Placements { assignments, refusals, .. }, at) = (plan(&self.state, ready), Timestamp(self.created));
