@@ -73,9 +73,31 @@ impl v1::ServiceEntry {
         self.endpoints.iter().filter(move |endpoint| endpoint.healthy || (uses_unready && endpoint.weight != Some(0)))
     }
 
-    /// Whether new clients must wait, because it is asleep or has not woken yet.
-    pub fn holds_clients(&self) -> bool {
-        self.scaling_duty() == v1::ScalingDuty::HoldClients && self.serving().next().is_none()
+    /// Returns the endpoints that get the clients of ingresses and published ports. These wait for a ready one while that
+    /// is on its way: only peers may need a container before.
+    pub fn serving_visitors(&self) -> impl Iterator<Item = &v1::Endpoint> {
+        let is_awaited = self.is_awaited();
+        self.serving().filter(move |_| !is_awaited)
+    }
+
+    /// Whether clients wait whenever no container is ready.
+    pub fn lets_clients_wait(&self) -> bool {
+        self.is_woken_by_clients() || (self.is_expected && self.refusal.is_empty())
+    }
+
+    /// Whether no container is ready, and clients wait for one.
+    pub fn is_awaited(&self) -> bool {
+        self.lets_clients_wait() && !self.endpoints.iter().any(|endpoint| endpoint.healthy)
+    }
+
+    /// Whether even its peers wait, because there is no container to send them to.
+    pub fn holds_all_clients(&self) -> bool {
+        self.lets_clients_wait() && self.serving().next().is_none()
+    }
+
+    /// Whether a client that waits must be reported, because no container may come otherwise.
+    pub fn is_woken_by_clients(&self) -> bool {
+        self.scaling_duty() == v1::ScalingDuty::HoldClients
     }
 
     /// Whether it sleeps when it is idle.

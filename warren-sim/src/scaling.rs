@@ -10,7 +10,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use turmoil::Sim;
 use warren_manager::state::{Scaling, State};
 use warren_proto::v1::ScalingPhase;
-use warren_spec::WAKE_TIMEOUT;
+use warren_spec::CLIENT_WAIT;
 
 use self::operator::{DATABASE, MAX_REPLICAS, NODES, STACK, WEB};
 use crate::{
@@ -132,7 +132,7 @@ impl ScaledCluster<'_> {
                     self.shared.trace(format!("a client on {} is connected to {container}", client.node.id));
                     client.served = Some((container, now));
                 }
-                Route::Held if now < client.began + WAKE_TIMEOUT => {}
+                Route::Held if now < client.began + CLIENT_WAIT => {}
                 route => return Err(format!("a client on {} has failed: {route:?}", client.node.id)),
             },
         }

@@ -118,6 +118,13 @@ impl Network {
         file.and_then(|file| namespace::inside(file, sockets::only_listens)).unwrap_or(false)
     }
 
+    /// Returns how many clients are still connecting to a container with its own network. Blocks.
+    #[must_use]
+    pub fn handshakes(&self, container: &str) -> usize {
+        let file = fs::File::open(self.namespace(container));
+        file.and_then(|file| namespace::inside(file, sockets::handshakes)).unwrap_or(0)
+    }
+
     /// Returns the stack of the container on this node that has this address.
     #[must_use]
     pub fn stack_at(&self, address: IpAddr) -> Option<Stack> {

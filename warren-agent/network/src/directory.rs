@@ -201,6 +201,17 @@ impl Directory {
         });
     }
 
+    /// Records which services have been expected for too long, so that their clients are refused.
+    pub(crate) fn set_overdue(&self, overdue: BTreeSet<String>) {
+        self.0.tables.send_if_modified(|tables| {
+            let has_changed = tables.overdue != overdue;
+            if has_changed {
+                tables.change(|tables| tables.overdue = overdue);
+            }
+            has_changed
+        });
+    }
+
     /// Stops answering the pings of other nodes, which then avoid this node's containers, until the agent restarts.
     pub fn fall_silent(&self) {
         self.0.tables.send_modify(|tables| tables.has_fallen_silent = true);

@@ -219,7 +219,7 @@ impl FirewallWatch {
             for port in published(service).filter(|port| port.host_ip.is_empty()) {
                 let is_everywhere = port.publish_mode() != v1::PublishMode::Host;
                 let is_served = service.serving().any(|endpoint| is_everywhere || Some(&endpoint.node_id) == own);
-                if is_served || service.holds_clients() {
+                if is_served || service.is_awaited() {
                     ports.insert(OpenPort {
                         number: port.host_port as u16,
                         is_udp: port.protocol() == v1::Protocol::Udp,

@@ -85,8 +85,8 @@ pub(super) fn add(
         entry.insert(0, format!("jump {INTERNAL}"));
     }
     // A virtual address has clients only on this node. A container that the service would refuse is refused at once.
-    let sleepers = Vec::from_iter(tables.services.values().filter(|service| service.holds_clients()));
-    for service in &sleepers {
+    let held = Vec::from_iter(tables.services.values().filter(|service| service.holds_all_clients()));
+    for service in &held {
         let others = vec![format!("iifname \"{CONTAINER_LINKS}*\" return"), holding::hold(service)];
         rules.chains.insert(service_chain(service), others);
     }
@@ -101,7 +101,7 @@ pub(super) fn add(
         let mut family = Family { rules, subnet, ip, v };
         family.add_checks();
         family.add_old_nodes(tables, network);
-        sleepers.iter().for_each(|service| family.add_sleeper(service, &services));
+        held.iter().for_each(|service| family.add_held(service, &services));
         family.add_containers(&containers, &services);
         family.add_internal(&internal, &addressing.cluster);
     }
@@ -240,8 +240,8 @@ impl Family<'_> {
         chain
     }
 
-    /// Lets the clients of a sleeping service wait for it.
-    fn add_sleeper(&mut self, service: &v1::ServiceEntry, services: &ListedServices<'_>) {
+    /// Lets the clients of a service without a container wait for it.
+    fn add_held(&mut self, service: &v1::ServiceEntry, services: &ListedServices<'_>) {
         let holds = self.admit(&service.name, services, &holding::hold(service));
         self.rules.chains.entry(service_chain(service)).or_default().splice(..0, holds);
     }

@@ -26,6 +26,7 @@ mod loss;
 mod names;
 mod namespace;
 mod netlink;
+mod overdue;
 mod overlay;
 mod paths;
 mod peer;
@@ -236,6 +237,8 @@ struct NetworkState {
     listeners: Vec<v1::NodeListener>,
     /// Ids of the sleeping services whose clients the managers have not heard of.
     wanted: BTreeSet<String>,
+    /// Since when clients have waited for the services that they wake, by id.
+    wanted_since: BTreeMap<String, std::time::Instant>,
     /// Why clients cannot wake services.
     wake_problem: Option<String>,
     /// How often each of [`PARTS`] was restored after another program had changed it.

@@ -21,7 +21,7 @@ use super::{
     conntrack, drift, firewall, host,
     isolation::{self, LastListed, LocalServices},
     listeners::Listeners,
-    netlink,
+    netlink, overdue,
     overlay::{Overlay, OverlayBackend, Vxlan},
     overlay_mtu,
     peer::Peer,
@@ -108,6 +108,7 @@ impl Network {
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(ping::watch(self.clone()))));
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(firewall::watch(self.clone()))));
         tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(waking::watch(self.clone()))));
+        tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(overdue::watch(self.0.directory.clone()))));
         let shortcut = tokio::spawn(vital(shortcut::watch(self.clone(), shutdown.clone())));
         let mut applied = AppliedState::default();
         let mut stored = None;
@@ -479,7 +480,7 @@ impl Network {
             isolation::add(&mut rules, addressing, tables, &isolated.services, link.as_deref());
         }
         // One rule that the kernel lacks would fail the whole table.
-        if !applied.can_hold && tables.services.values().any(|service| service.holds_clients()) {
+        if !applied.can_hold && tables.services.values().any(|it| it.is_awaited() && it.is_woken_by_clients()) {
             applied.can_hold = host::check_rules(&holding::holding_rules("trial")).await.is_ok();
         }
         if !applied.can_hold {

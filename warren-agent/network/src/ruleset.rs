@@ -83,13 +83,13 @@ pub(super) fn render(
     let mut conflicts = Vec::new();
     let mut owners = BTreeMap::<(u32, &'static str), &str>::new();
     let mut rules = Rules::default();
-    holding::add_room(&mut rules);
+    holding::add_common_chains(&mut rules);
     for service in tables.services.values() {
         let chain = service_chain(service);
         let serving: Vec<_> = service.serving().collect();
-        let is_holding = service.holds_clients();
-        if is_holding {
-            holding::add_chain(&mut rules, service);
+        let is_awaited = service.is_awaited();
+        if is_awaited {
+            holding::add_service(&mut rules, addressing, service);
         } else if serving.is_empty() {
             // Connections to it are rejected like those to any unused virtual address.
             continue;
@@ -99,7 +99,9 @@ pub(super) fn render(
         for address in service.virtual_addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
         }
-        rules.chains.insert(chain, if is_holding { vec![holding::hold(service)] } else { forward(None, &targets) });
+        let to_containers =
+            if service.holds_all_clients() { vec![holding::hold(service)] } else { forward(None, &targets) };
+        rules.chains.insert(chain, to_containers);
         // The weights of a deployment come first: a canary must not get all clients of its node.
         let stays_local = service.prefer_local
             && serving.iter().all(|endpoint| endpoint.weight.is_none_or(|weight| weight == 100))
@@ -122,7 +124,7 @@ pub(super) fn render(
                 .collect();
             let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
             let forwarding =
-                if is_holding { holding::hold_at_port(addressing, service) } else { forward(Some(protocol), &targets) };
+                if is_awaited { holding::hold_at_port(addressing, service) } else { forward(Some(protocol), &targets) };
             if forwarding.is_empty() {
                 continue;
             }
@@ -135,7 +137,7 @@ pub(super) fn render(
                 conflicts.push(conflict(Some((*other).to_owned())));
             } else {
                 owners.insert((port.host_port, protocol), &service.name);
-                if is_holding {
+                if is_awaited && service.is_woken_by_clients() {
                     holding::add_port(&mut rules, service, port.host_port);
                 }
                 for address in listeners.on_loopback((port.host_port, protocol)) {

@@ -59,7 +59,7 @@ pub(super) struct Socket {
 
 /// Returns the listening sockets in this thread's network namespace.
 pub(super) fn here() -> io::Result<Vec<Socket>> {
-    dump().or_else(|_| from_files("thread-self"))
+    dump(StateFlags::LISTEN).or_else(|_| from_files("thread-self"))
 }
 
 /// Whether this thread's network namespace has TCP listeners, and no other TCP or UDP socket.
@@ -73,6 +73,11 @@ pub(super) fn only_listens() -> io::Result<bool> {
     Ok(in_use > 0 && in_use == here()?.len())
 }
 
+/// Returns the number of TCP connections to this thread's network namespace whose handshake is not complete.
+pub(super) fn handshakes() -> io::Result<usize> {
+    Ok(dump(StateFlags::SYN_RECV)?.len())
+}
+
 /// Returns the listening sockets in a process's network namespace. With `owners`, only sockets that these processes
 /// have open. Blocks while the kernel lists them.
 ///
@@ -83,7 +88,7 @@ pub fn listeners(process: u32, owners: Option<&[u32]>) -> io::Result<BTreeSet<Li
     let namespace = fs::File::open(format!("/proc/{process}/ns/net"))?;
     let found = in_thread(move || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-        dump()
+        dump(StateFlags::LISTEN)
     });
     // The kernel may lack socket diagnostics, or be unable to load its module.
     let found = found.or_else(|_| from_files(&process.to_string()))?;
@@ -92,9 +97,9 @@ pub fn listeners(process: u32, owners: Option<&[u32]>) -> io::Result<BTreeSet<Li
     Ok(found.into_iter().filter(|socket| is_owned(&socket.inode)).map(|socket| socket.listener).collect())
 }
 
-/// Lists the listening sockets of this thread's network namespace. Only listeners are requested, so the kernel does not
-/// have to walk the table of established connections.
-fn dump() -> io::Result<Vec<Socket>> {
+/// Lists the TCP sockets of this thread's network namespace that are in these states. For listeners alone, the kernel does
+/// not have to walk the table of established connections.
+fn dump(states: StateFlags) -> io::Result<Vec<Socket>> {
     let socket = exchange::open(NETLINK_SOCK_DIAG)?;
     let mut found = Vec::new();
     for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
@@ -102,7 +107,7 @@ fn dump() -> io::Result<Vec<Socket>> {
             family,
             protocol: IPPROTO_TCP,
             extensions: ExtensionFlags::empty(),
-            states: StateFlags::LISTEN,
+            states: StateFlags::from_bits_retain(states.bits()),
             socket_id,
         };
         let asked = exchange::ask(
@@ -208,7 +213,8 @@ mod tests {
         assert!(listeners(own, None).expect("readable").contains(&expected));
         assert!(listeners(own, Some(&[own])).expect("readable").contains(&expected));
         assert!(!listeners(own, Some(&[])).expect("readable").contains(&expected), "nobody's");
-        let (by_files, by_kernel) = (from_files("self").expect("readable"), dump().expect("readable"));
+        let (by_files, by_kernel) =
+            (from_files("self").expect("readable"), dump(StateFlags::LISTEN).expect("readable"));
         let find = |all: &[Socket]| all.iter().find(|socket| socket.listener == expected).copied();
         assert!(find(&by_files).is_some() && find(&by_files) == find(&by_kernel), "{by_files:?}");
         let on_v6 =

@@ -10,11 +10,13 @@ pub(super) const TABLE: &str = "warren";
 
 /// Name, kind and type of the sets and maps whose elements change with services, endpoints and nodes. Maps point to
 /// chains.
-const SETS: [(&str, &str, &str); 23] = [
+const SETS: [(&str, &str, &str); 25] = [
     ("virtual4", "map", "ipv4_addr : verdict"),
     ("virtual6", "map", "ipv6_addr : verdict"),
     ("hairpin4", "set", "ipv4_addr . ipv4_addr"),
     ("hairpin6", "set", "ipv6_addr . ipv6_addr"),
+    ("starting4", "set", "ipv4_addr"),
+    ("starting6", "set", "ipv6_addr"),
     ("published", "map", "inet_proto . inet_service : verdict"),
     ("loopback", "map", "ipv4_addr . inet_proto . inet_service : verdict"),
     ("private", "set", "ipv4_addr . inet_proto . inet_service"),

@@ -1,6 +1,9 @@
 //! Finds out which sleeping services have clients, from what the rules of `ruleset::holding` log (ADR 71).
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    time::{Duration, Instant},
+};
 
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -61,15 +64,22 @@ fn advice(error: &Error) -> &'static str {
 }
 
 impl Network {
-    /// Waits until clients wait for services, and returns the ids of these. Cancel safe.
-    pub async fn wanted_services(&self) -> Vec<String> {
+    /// Waits until clients wait for services, and returns the request for these. Cancel safe.
+    pub async fn wanted_services(&self) -> v1::WakeRequest {
         loop {
-            let wanted = std::mem::take(&mut self.changing().wanted);
-            if !wanted.is_empty() {
-                return wanted.into_iter().collect();
+            let request = self.take_wanted();
+            if !request.service_ids.is_empty() {
+                return request;
             }
             self.0.wanting.notified().await;
         }
+    }
+
+    fn take_wanted(&self) -> v1::WakeRequest {
+        let mut changing = self.changing();
+        let service_ids = Vec::from_iter(std::mem::take(&mut changing.wanted));
+        let waited = changing.wanted_since.iter().map(|(id, since)| (id.clone(), since.elapsed().into())).collect();
+        v1::WakeRequest { service_ids, waited }
     }
 
     /// Checks that this node can wake services.
@@ -112,6 +122,7 @@ impl Network {
         // The leader must hear of a kernel that cannot hold clients before a service falls asleep.
         host::check_rules(&holding_rules("trial")).await?;
         let mut check = tokio::time::interval(RETRY);
+        let mut tables = self.0.directory.tables();
         loop {
             let received = tokio::select! {
                 biased;
@@ -120,13 +131,21 @@ impl Network {
                     self.changing().wake_problem = None;
                     continue;
                 }
+                Ok(()) = tables.changed() => {
+                    let awaited = tables.borrow().awaited();
+                    self.changing().wanted_since.retain(|id, _| awaited.contains(id));
+                    continue;
+                }
                 received = socket.recv_from_full() => received,
             };
             match received {
                 Ok((bytes, _)) => {
-                    let id =
-                        logged_prefix(&bytes).filter(|id| self.0.directory.tables().borrow().services.contains_key(id));
-                    self.changing().wanted.extend(id);
+                    let Some(id) = logged_prefix(&bytes).filter(|id| tables.borrow().services.contains_key(id)) else {
+                        continue;
+                    };
+                    let mut changing = self.changing();
+                    changing.wanted_since.entry(id.clone()).or_insert_with(Instant::now);
+                    changing.wanted.insert(id);
                     self.0.wanting.notify_one();
                 }
                 // The clients whose packets are lost repeat them.

@@ -69,8 +69,7 @@ pub(super) async fn report(
 /// Asks for the services that clients wait for. Ends with the session.
 pub(super) async fn wake(to: mpsc::Sender<v1::AgentMessage>, network: Network) -> Option<()> {
     loop {
-        let service_ids = network.wanted_services().await;
-        super::send(&to, Message::Wake(v1::WakeRequest { service_ids })).await.ok()?;
+        super::send(&to, Message::Wake(network.wanted_services().await)).await.ok()?;
     }
 }
 

@@ -84,6 +84,8 @@ impl Sampler {
             let mut samples = maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>());
             for (id, sample) in samples.iter_mut().filter(|_| is_for_drain) {
                 if let Some(served) = sample.served.as_mut().filter(|served| served.open_connections == 0) {
+                    // The probes see a distant client only after a round trip.
+                    served.open_connections = network.handshakes(id) as u64;
                     served.only_listens = network.only_listens(id);
                 }
             }

@@ -18,7 +18,7 @@ use warren_findings::{Diagnosis, Evidence, INTERVAL, LastRequests, cause};
 use warren_manager_state::{Service, State, clock::Timestamp, stack_named};
 use warren_measurements::limits::COINCIDENT;
 use warren_proto::v1::{self, FindingKind};
-use warren_spec::Stack;
+use warren_spec::{CLIENT_WAIT, Stack};
 
 use self::changes::RecentChanges;
 pub use self::log_lines::{LogLines, WantedLog};
@@ -93,10 +93,11 @@ impl<'a> Examiner<'a> {
     pub fn complete(&self, measured: Evidence<'_>, reports: &mut [v1::ServiceFindings]) -> Explanations {
         let evidence = self.evidence(measured);
         let diagnosis = Diagnosis::new(&evidence, None);
+        let now = evidence.unix_time(evidence.now);
         for report in reports.iter_mut() {
             let name = qualified_name(report);
             report.fault = evidence.fault_of_requests(&name);
-            report.findings = self.findings(&diagnosis, &name, std::mem::take(&mut report.findings));
+            report.findings = self.findings(&diagnosis, now, &name, std::mem::take(&mut report.findings));
         }
         self.explain(&evidence, &diagnosis, reports.iter().map(|report| (qualified_name(report), None)))
     }
@@ -107,9 +108,10 @@ impl<'a> Examiner<'a> {
         let evidence = self.evidence(measured);
         let diagnosis = Diagnosis::new(&evidence, None);
 
-        let mut services = BTreeMap::new();
+        let (now, mut services) = (evidence.unix_time(evidence.now), BTreeMap::new());
         for name in self.state.services().map(|service| service.qualified_name()) {
-            let mut findings = self.findings(&diagnosis, &name, self.facts.get(&name).cloned().unwrap_or_default());
+            let mut findings =
+                self.findings(&diagnosis, now, &name, self.facts.get(&name).cloned().unwrap_or_default());
             findings.retain(|finding| finding.over_for.is_none());
             let fault = evidence.fault_of_requests(&name);
             let surveyed = Surveyed {
@@ -184,20 +186,36 @@ impl<'a> Examiner<'a> {
         Some(latest.started_at.to_proto().seconds)
     }
 
-    /// Returns a service's findings, without those that only show that it has waited for a peer to wake.
-    fn findings(&self, diagnosis: &Diagnosis<'_>, service: &str, facts: Vec<v1::Finding>) -> Vec<v1::Finding> {
+    /// Returns a service's findings, without those that only show that it has waited for a peer's container. `now` is the
+    /// Unix time.
+    fn findings(
+        &self,
+        diagnosis: &Diagnosis<'_>,
+        now: i64,
+        service: &str,
+        facts: Vec<v1::Finding>,
+    ) -> Vec<v1::Finding> {
         let mut findings = diagnosis.findings(service, facts);
         let (own, _) = Stack::split(service);
-        let is_wake = |finding: &v1::Finding| {
+        let is_wait = |finding: &v1::Finding| {
             let (stack, peer) = own.resolve(&finding.subject);
             finding.kind() == FindingKind::SlowConnects
-                && self.state.service_named(&stack, peer).is_some_and(|peer| peer.spec.may_sleep())
+                && self.state.service_named(&stack, peer).is_some_and(|peer| self.was_awaited(peer, now))
         };
-        if findings.iter().any(is_wake) {
+        if findings.iter().any(is_wait) {
             // Its own clients have waited with it.
-            findings.retain(|finding| !is_wake(finding) && finding.kind() != FindingKind::SlowRequests);
+            findings.retain(|finding| !is_wait(finding) && finding.kind() != FindingKind::SlowRequests);
         }
         findings
+    }
+
+    /// Whether a service may have been without a ready container lately, so that its clients have waited (ADR 82).
+    fn was_awaited(&self, service: &Service, now: i64) -> bool {
+        // A client's last SYN may come as long after the container's readiness as it has waited before.
+        let lately = now - 2 * CLIENT_WAIT.as_secs() as i64;
+        let has_replaced_one = self.state.containers_of(&service.id).any(|container| !container.is_live());
+        let is_new = self.ready_since(&service.qualified_name()).is_none_or(|since| since > lately);
+        service.spec.may_sleep() || (has_replaced_one && is_new)
     }
 
     /// Explains services, each given with the Unix time at which it last had enough trouble for an incident.

@@ -47,6 +47,15 @@ pub struct NodeLoad {
     pub containers: BTreeMap<String, v1::ContainerLoad>,
 }
 
+/// Somebody needs a service now.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// Who, like "a connection on node a".
+    pub why: String,
+    /// For how long they have waited already.
+    pub waited: Duration,
+}
+
 /// What the leader knows beyond the state.
 #[derive(Debug)]
 pub struct Observed<'a> {
@@ -56,8 +65,8 @@ pub struct Observed<'a> {
     pub uptime: Duration,
     /// What the nodes have reported.
     pub loads: &'a BTreeMap<NodeId, NodeLoad>,
-    /// The services that are needed now, and why, like "a client on node a connects".
-    pub calls: &'a BTreeMap<ServiceId, String>,
+    /// The services that are needed now.
+    pub calls: &'a BTreeMap<ServiceId, Call>,
     /// Why no service may sleep, if a node could not wake it.
     pub obstacle: Option<&'a str>,
     /// The latest revision of the state that all nodes follow.
@@ -84,16 +93,23 @@ struct Track {
     stage_since: Duration,
     /// Since when all nodes have known this phase.
     confirmed_at: Option<Duration>,
-    /// Until when anything but its containers' own clients keeps the service awake.
+    /// Until when anything but its containers' own clients keeps the service awake. This outlasts the stages.
     needed_until: Duration,
-    /// Since when a client, or another call, has waited for a container. This outlasts the stages.
-    called_at: Option<Duration>,
-    /// Since when a container has been due, but not ready. After `WAKE_TIMEOUT`, clients are refused.
+    /// The longest wait of a client, or of another call, for a container. This outlasts the stages.
+    longest_wait: Option<Wait>,
+    /// Since when a container has been due, but not ready. After `CLIENT_WAIT`, clients are refused.
     unready_since: Duration,
     /// When it was last awake, and so about when its containers were told to stop. This outlasts the stages.
     awake_at: Duration,
     demands: Demands,
     served: Served,
+}
+
+/// A wait that goes on. It may have begun before this manager's uptime.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    noted_at: Duration,
+    length_then: Duration,
 }
 
 /// One service in one round.
@@ -115,7 +131,9 @@ impl Autoscaler {
             let fresh = Track::new(scaling, observed.uptime);
             let mut track = match earlier.remove(&service.id) {
                 Some(track) if track.stage == fresh.stage => track,
-                Some(Track { called_at, awake_at, .. }) => Track { called_at, awake_at, ..fresh },
+                Some(Track { needed_until, longest_wait, awake_at, .. }) => {
+                    Track { needed_until: needed_until.max(observed.uptime), longest_wait, awake_at, ..fresh }
+                }
                 None => fresh,
             };
             ServiceRound { state, service, scaling, observed }.plan(&mut track, &mut plan);
@@ -134,7 +152,7 @@ impl Track {
             stage_since: uptime,
             confirmed_at: None,
             needed_until: uptime,
-            called_at: None,
+            longest_wait: None,
             unready_since: uptime,
             awake_at: uptime,
             demands: Demands::default(),
@@ -238,7 +256,7 @@ impl<'a> ServiceRound<'a> {
             _ => !self.state.is_idle(dependant) && !self.has_ended(dependant),
         };
         let dependant = self.state.dependants_of(self.service).find(|dependant| runs(dependant));
-        let call = self.observed.calls.get(&self.service.id).cloned();
+        let call = self.observed.calls.get(&self.service.id).map(|call| call.why.clone());
         call.or_else(|| dependant.map(|dependant| format!("{} depends on it", dependant.spec.name)))
             .or_else(|| self.observed.obstacle.map(str::to_owned))
     }

@@ -2,6 +2,7 @@
 //! their endpoints, and the nodes with their subnets. One task maintains it for all sessions. Each session fetches the
 //! changes since its last update, at a cost that depends on the number of changes, not on the directory's size.
 
+mod refusal;
 mod split;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ use warren_proto::v1;
 use warren_spec::Stack;
 use warren_watchdog::vital;
 
-use self::split::Split;
+use self::{refusal::refusal, split::Split};
 use crate::{
     control::liveness::Liveness,
     ids::{ContainerId, IngressId, NodeId, ServiceId},
@@ -338,7 +339,12 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         loopback_ports.push(port.clone());
         (port.host_port, port.host_ip) = (0, String::new());
     }
+    // An agent of an earlier release could not read its cache with these fields, and nothing tells it who has been ready.
+    let is_decided = state.schema() >= SCHEMA_21;
+    let refusal = refusal(state, service, down).filter(|_| is_decided);
     v1::ServiceEntry {
+        is_expected: is_decided && refusal.is_none() && !service.spec.may_sleep(),
+        refusal: refusal.unwrap_or_default(),
         virtual_addresses: text(state.virtual_addresses_of(service)),
         endpoint_mode: service.spec.endpoint_mode,
         ports,
@@ -400,8 +406,8 @@ fn sleep(state: &State, service: &Service) -> Option<v1::SleepStatus> {
     let is_asleep = matches!(scaling.phase, v1::ScalingPhase::FallingAsleep | v1::ScalingPhase::Asleep);
     Some(v1::SleepStatus {
         sleeps_well: is_asleep && can_wake(state, service),
-        refusal: scaling.refusal.map(|why| why.to_string()).unwrap_or_default(),
         idle_after: service.spec.autoscale?.idle_after,
+        ..Default::default()
     })
 }
 

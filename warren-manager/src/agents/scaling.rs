@@ -11,11 +11,12 @@ use tokio::{
     time::{Instant, timeout},
 };
 use warren_proto::v1::{self, ScalingPhase};
-use warren_spec::WAKE_TIMEOUT;
+use warren_spec::CLIENT_WAIT;
 
 use crate::{
-    control::autoscaler::{NodeLoad, REPORT_LASTS, ScalingPlan},
+    control::autoscaler::{Call, NodeLoad, REPORT_LASTS, ScalingPlan},
     ids::{NodeId, ServiceId},
+    state::duration,
     store::Store,
 };
 
@@ -49,6 +50,7 @@ struct Notes {
 struct WaitingClient {
     hostname: String,
     at: Duration,
+    waited: Duration,
 }
 
 #[derive(Debug)]
@@ -77,9 +79,13 @@ impl ScalingInbox {
 
     pub(super) fn add_clients(&self, hostname: &str, request: v1::WakeRequest) {
         let state = self.store.view();
-        let services = request.service_ids.into_iter().map(ServiceId::from).filter(|id| state.scaling(id).is_some());
-        let at = self.started.elapsed();
-        self.notes().clients.extend(services.map(|id| (id, WaitingClient { hostname: hostname.to_owned(), at })));
+        let (at, mut notes) = (self.started.elapsed(), self.notes());
+        for id in request.service_ids.into_iter().map(ServiceId::from).filter(|id| state.scaling(id).is_some()) {
+            let reported = request.waited.get(id.as_str()).map_or(Duration::ZERO, duration);
+            // The clients of another node may have come sooner.
+            let waited = notes.clients.get(&id).map_or(reported, |known| known.waited.max(reported));
+            notes.clients.insert(id, WaitingClient { hostname: hostname.to_owned(), at, waited });
+        }
         self.called.notify_one();
     }
 
@@ -91,7 +97,7 @@ impl ScalingInbox {
         self.notes().locks.push(HeldLock { service: service.clone(), why, alive: Arc::downgrade(&alive) });
         self.called.notify_one();
         // The caller finds out what has no container.
-        let _ = timeout(WAKE_TIMEOUT, states.wait_for(|state| state.phase_of(service) == ScalingPhase::Awake)).await;
+        let _ = timeout(CLIENT_WAIT, states.wait_for(|state| state.phase_of(service) == ScalingPhase::Awake)).await;
         Some(WakeLock { _alive: alive })
     }
 
@@ -118,7 +124,7 @@ impl ScalingInbox {
     /// Hands the current loads, and why each service is needed, to `plan`. Keeps the remarks of its result.
     pub(crate) fn plan(
         &self,
-        plan: impl FnOnce(&BTreeMap<NodeId, NodeLoad>, &BTreeMap<ServiceId, String>) -> ScalingPlan,
+        plan: impl FnOnce(&BTreeMap<NodeId, NodeLoad>, &BTreeMap<ServiceId, Call>) -> ScalingPlan,
     ) -> ScalingPlan {
         let mut notes = self.notes();
         notes.expire(self.uptime());
@@ -142,9 +148,18 @@ impl Notes {
         self.locks.retain(|lock| lock.alive.strong_count() > 0);
     }
 
-    fn calls(&self) -> BTreeMap<ServiceId, String> {
-        let clients =
-            self.clients.iter().map(|(id, client)| (id.clone(), format!("a connection on node {}", client.hostname)));
-        clients.chain(self.locks.iter().map(|lock| (lock.service.clone(), lock.why.to_owned()))).collect()
+    fn calls(&self) -> BTreeMap<ServiceId, Call> {
+        let mut calls = BTreeMap::new();
+        for (id, client) in &self.clients {
+            calls.insert(
+                id.clone(),
+                Call { why: format!("a connection on node {}", client.hostname), waited: client.waited },
+            );
+        }
+        for lock in &self.locks {
+            let waited = calls.get(&lock.service).map_or(Duration::ZERO, |call: &Call| call.waited);
+            calls.insert(lock.service.clone(), Call { why: lock.why.to_owned(), waited });
+        }
+        calls
     }
 }

@@ -54,10 +54,8 @@ pub(crate) async fn run(
             let (gone, next_end) = find_drained(&state, &known, &confirmations, &liveness, &occupancies, &mut leaving);
             let waiting = leaving.iter().filter(|(_, progress)| progress.left.is_some());
             let waiting = waiting.filter_map(|(id, _)| state.container(id)).map(Arc::as_ref);
-            occupancies.follow(
-                &relay,
-                waiting.filter(|container| matches!(Grace::of(&state, container), Grace::UntilIdle { .. })),
-            );
+            let watched = waiting.filter_map(|it| Some((it, Grace::of(&state, it).report_interval()?)));
+            occupancies.follow(&relay, watched);
             next_check = next_end.map_or(next_check, |end| end.min(next_check));
             if !gone.is_empty()
                 && let Err(error) = store.transact_each(gone).await

@@ -21,8 +21,8 @@ impl Agent {
     pub(crate) fn route(&self, service: &str) -> Route {
         let entry = self.inner().services.values().find(|entry| entry.name == service).cloned().unwrap_or_default();
         let serving = Vec::from_iter(entry.serving());
-        if entry.holds_clients() {
-            self.inner().wanted.insert(entry.id);
+        if entry.holds_all_clients() {
+            self.inner().wanted.extend(entry.is_woken_by_clients().then_some(entry.id));
             Route::Held
         } else if serving.is_empty() {
             Route::Refused
@@ -57,7 +57,8 @@ impl Agent {
             }
         }));
 
-        let wake = (!service_ids.is_empty()).then_some(Message::Wake(v1::WakeRequest { service_ids }));
+        let wake =
+            (!service_ids.is_empty()).then_some(Message::Wake(v1::WakeRequest { service_ids, ..Default::default() }));
         let load = (!containers.is_empty()).then_some(Message::Load(v1::LoadReport { containers }));
         wake.into_iter().chain(load)
     }

@@ -73,5 +73,5 @@ pub const VXLAN_PORT: u16 = 4789;
 /// The UDP port of the encrypted overlay: WireGuard's usual one.
 pub const WIREGUARD_PORT: u16 = 51820;
 
-/// How long clients wait for a sleeping service to wake.
-pub const WAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+/// How long clients wait for a container that is on its way.
+pub const CLIENT_WAIT: std::time::Duration = std::time::Duration::from_secs(60);

@@ -462,7 +462,7 @@ impl Service {
     /// IPv6, and some clients keep their first answer.
     fn resolve(&self) -> Vec<IpAddr> {
         // Only its virtual address makes a client wait.
-        if self.entry.endpoint_mode() != v1::EndpointMode::Dnsrr || self.entry.holds_clients() {
+        if self.entry.endpoint_mode() != v1::EndpointMode::Dnsrr || self.entry.holds_all_clients() {
             return self.answered_virtuals().collect();
         }
         let addresses = self.entry.serving().flat_map(|endpoint| {

@@ -1,6 +1,6 @@
 //! Forward authentication: asks a service whether a request may be forwarded.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{
@@ -14,17 +14,19 @@ use http::{
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use tokio::time::{Instant, timeout_at};
+use warren_spec::CLIENT_WAIT;
 
 use crate::{
     body::{Body, empty, whole},
     client::Client,
-    config::{Affinity, ForwardAuth},
+    config::{Affinity, Current, ForwardAuth},
     endpoint::Reuse,
     headers,
     policy::Selection,
+    waiting::{Waiter, Waiting},
 };
 
-/// Timeout for the service's response, in total for all attempts.
+/// Timeout for the service's response, in total for all attempts. A wait for a container does not count.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts.
 const ATTEMPTS: usize = 3;
@@ -94,18 +96,32 @@ pub(crate) fn describe<T>(
 /// # Errors
 ///
 /// If the request must not be forwarded.
-pub(crate) async fn check(auth: &ForwardAuth, headers: &HeaderMap) -> Result<HeaderMap, Denial> {
-    let end = Instant::now() + TIMEOUT;
+pub(crate) async fn check(
+    auth: &ForwardAuth,
+    headers: &HeaderMap,
+    waiting: &Waiting,
+    config: &Current,
+) -> Result<HeaderMap, Denial> {
+    let (target, selection, affinity) = (&*auth.target, Selection::default(), Affinity::default());
+    let (mut end, waits_until) = (Instant::now() + TIMEOUT, std::time::Instant::now() + CLIENT_WAIT);
     let (mut tried, mut reuse) = (Vec::new(), Reuse::Any);
     let mut denial = Denial::Failed { container: None, why: "there is no ready container".to_owned() };
     for _ in 0..ATTEMPTS {
-        let picked = auth.target.pick(Selection::default(), &tried, Affinity::default());
-        let Some(endpoint) = picked else { break };
+        let endpoint = match target.pick(selection, &tried, affinity) {
+            Some(endpoint) => Arc::clone(endpoint),
+            None => {
+                let (waiter, began) =
+                    (Waiter { target, selection, affinity, tried: &tried, end: waits_until }, Instant::now());
+                let Ok(found) = waiting.for_container(config, waiter).await else { break };
+                end += began.elapsed();
+                found.endpoint
+            }
+        };
         let container = Some(endpoint.address());
         let mut request = Request::new(empty());
         (*request.uri_mut(), *request.headers_mut()) = (auth.path.clone(), headers.clone());
         let Ok(sent) = timeout_at(end, endpoint.send(request, reuse)).await else {
-            auth.target.note_timeout(endpoint);
+            target.note_timeout(&endpoint);
             return Err(Denial::Failed { container, why: "no response in time".to_owned() });
         };
         let failure = match sent {

@@ -34,7 +34,7 @@ use warren_routing::{Match, Rewrite, Router};
 use self::{guards::Guards, reserved::ReservedHosts, route::FixedResponse, target::Split};
 pub(crate) use self::{
     route::{ForwardAuth, Mirror, Redirect, Route},
-    target::{Affinity, Target},
+    target::{Affinity, Prospect, Target},
 };
 use crate::{
     access_log::AccessLog,
@@ -43,7 +43,6 @@ use crate::{
     routes::ServiceSettings,
     samples::Samples,
     uptime::Vigil,
-    waking::Sleeper,
     web_ui::WebUi,
 };
 
@@ -76,6 +75,8 @@ pub(crate) struct Config {
     certificates: HashMap<String, Arc<CertifiedKey>>,
     /// By host, as in the rules. Only hosts that require client certificates.
     client_cas: HashMap<String, ClientCa>,
+    /// One for each service and port, by its name.
+    targets: HashMap<String, Arc<Target>>,
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
     /// Those of `endpoints` that are used although they are not ready.
     unready: HashSet<SocketAddr>,
@@ -301,21 +302,23 @@ impl Config {
         self.trusted_proxies.iter().any(|network| network.contains(&address.to_canonical()))
     }
 
-    fn target(&mut self, backend: &v1::IngressBackend, services: &Services<'_>, before: &Self) -> Target {
+    fn target(&mut self, backend: &v1::IngressBackend, services: &Services<'_>, before: &Self) -> Arc<Target> {
         let service = services.get(backend.service_name.as_str());
         let endpoints = service.map(|it| self.endpoints(it, backend.port, before)).unwrap_or_default();
-        let stand_in = service.and_then(|it| self.stand_in(it, backend.port, &endpoints, before));
-        Target {
+        let target = Arc::new(Target {
             service: backend.service_name.clone(),
             name: format!("{}:{}", backend.service_name, backend.port),
             weight: backend.weight.unwrap_or(1),
             split: Split::new(&endpoints),
             vigil: self.vigils.get(&backend.service_name).cloned(),
-            endpoints: endpoints.into_iter().map(|(_, endpoint)| endpoint).chain(stand_in).collect(),
+            endpoints: endpoints.into_iter().map(|(_, endpoint)| endpoint).collect(),
+            prospect: service.map_or(Prospect::Refused(String::new()), |it| Prospect::new(it, backend.port)),
             // Round robin starts at random: otherwise all nodes would start with the same endpoint after each
             // configuration change.
             next: AtomicUsize::new(rand::random_range(0..1000)),
-        }
+        });
+        self.targets.insert(target.name.clone(), Arc::clone(&target));
+        target
     }
 
     fn forward_auth(&mut self, wire: &v1::ForwardAuth, services: &Services<'_>, before: &Self) -> ForwardAuth {
@@ -340,7 +343,7 @@ impl Config {
         port: u32,
         before: &Self,
     ) -> Vec<(&'a v1::Endpoint, Arc<Endpoint>)> {
-        let named = service.serving().filter_map(|endpoint| {
+        let named = service.serving_visitors().filter_map(|endpoint| {
             let ip = endpoint.addresses.first()?.parse::<IpAddr>().ok()?;
             Some((SocketAddr::new(ip, u16::try_from(port).ok()?), endpoint))
         });
@@ -367,38 +370,9 @@ impl Config {
         endpoints.collect()
     }
 
-    /// Returns the endpoint at which requests wait while a service sleeps. Once it has `ready` ones, releases those requests.
-    fn stand_in(
-        &mut self,
-        service: &v1::ServiceEntry,
-        port: u32,
-        ready: &[(&v1::Endpoint, Arc<Endpoint>)],
-        before: &Self,
-    ) -> Option<Arc<Endpoint>> {
-        service.scaling_duty?;
-        let address = SocketAddr::new(service.virtual_addresses.first()?.parse().ok()?, u16::try_from(port).ok()?);
-        let known = before.endpoints.get(&address);
-        if !service.holds_clients() {
-            known?.sleeper.as_ref()?.wake(ready.iter().map(|(_, endpoint)| endpoint.address()).collect());
-            return None;
-        }
-        let stand_in = known.cloned().unwrap_or_else(|| Arc::new(Endpoint::asleep(address, service.name.clone())));
-        Some(Arc::clone(self.endpoints.entry(address).or_insert(stand_in)))
-    }
-
-    /// Returns any endpoint of a service at this port that has not been tried. One at which requests wait counts as
-    /// new: it has the same address each time that the service is without containers.
-    pub(crate) fn untried_endpoint(&self, service: &str, port: u16, tried: &[SocketAddr]) -> Option<&Arc<Endpoint>> {
-        self.endpoints.values().find(|endpoint| {
-            let holds_requests = endpoint.sleeper.as_ref().is_some_and(Sleeper::is_asleep);
-            let is_new = holds_requests || !tried.contains(&endpoint.address());
-            is_new && endpoint.service() == service && endpoint.address().port() == port
-        })
-    }
-
-    /// Returns why the clients of a service that may sleep do not wait for it.
-    pub(crate) fn refusal(&self, service: &str) -> Option<&str> {
-        self.vigils.get(service)?.refusal.as_deref()
+    /// Returns a target for the same service and port as one of an earlier configuration.
+    pub(crate) fn target_like(&self, earlier: &Target) -> Option<Arc<Target>> {
+        self.targets.get(&earlier.name).cloned()
     }
 
     /// Closes the connections to containers that have been unused for a while.
@@ -409,7 +383,7 @@ impl Config {
     /// Returns the ready containers, sorted by service. A container with several ports is up if all of them are.
     pub(crate) fn containers(&self) -> Vec<v1::IngressContainer> {
         let mut up = BTreeMap::new();
-        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.sleeper.is_none()) {
+        for endpoint in self.endpoints.values() {
             *up.entry((endpoint.service(), endpoint.name())).or_insert(true) &= endpoint.is_available();
         }
         let containers = up.into_iter().map(|((service, name), up)| v1::IngressContainer {

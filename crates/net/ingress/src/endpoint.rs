@@ -7,7 +7,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, ThreadId},
@@ -26,16 +26,13 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use warren_backoff::Backoff;
 
-use crate::{
-    body::Body,
-    early_response::DeferWriteError,
-    headers::has_word,
-    samples::Tally,
-    waking::{MAX_WAITING, Sleeper},
-};
+use crate::{body::Body, early_response::DeferWriteError, headers::has_word, samples::Tally};
 
 /// Timeout for a connection to a container.
 const CONNECT: Duration = Duration::from_secs(2);
+/// The same while the clients that have waited for it arrive all at once. They overflow a short queue of new connections,
+/// and are let in as their SYNs are repeated.
+const CONNECT_IN_RUSH: Duration = Duration::from_secs(32);
 /// How long an unused connection is kept. Shorter than common servers keep theirs: Node.js closes after 5 s.
 const IDLE: Duration = Duration::from_secs(4);
 /// Maximum idle time of a connection that is reused for a request that cannot be retried: it would fail if the
@@ -170,6 +167,7 @@ impl Drop for Busy {
 #[derive(Clone, Copy, Debug)]
 struct Failures {
     count: u32,
+    first: Instant,
     last: Instant,
 }
 
@@ -196,8 +194,8 @@ pub(crate) struct Endpoint {
     /// Held while a request is added, so that two cannot both be the last one below a limit.
     counting: Mutex<()>,
     tally: Arc<Tally>,
-    /// Set if it stands in for the containers of a sleeping service.
-    pub(crate) sleeper: Option<Sleeper>,
+    /// When it got the first client that had waited for it.
+    rush_began: OnceLock<Instant>,
 }
 
 /// Counts a request in progress until dropped.
@@ -249,27 +247,17 @@ impl Endpoint {
             requests: Load::default(),
             counting: Mutex::default(),
             tally,
-            sleeper: None,
+            rush_began: OnceLock::new(),
         }
-    }
-
-    /// Creates the stand-in of a sleeping service, at its virtual address.
-    pub(crate) fn asleep(address: SocketAddr, service: String) -> Self {
-        Self { sleeper: Some(Sleeper::default()), ..Self::new(address, service, String::new(), false, Arc::default()) }
     }
 
     /// Whether it can take another request, with this limit for each container.
     pub(crate) fn has_room(&self, limit: usize) -> bool {
-        self.load() < self.own_limit(limit)
-    }
-
-    fn own_limit(&self, limit: usize) -> usize {
-        if self.sleeper.is_some() { limit.min(MAX_WAITING) } else { limit }
+        self.load() < limit
     }
 
     /// Counts a request. `None` if `limit` requests are already in progress.
     pub(crate) fn begin(&self, limit: usize) -> Option<Load> {
-        let limit = self.own_limit(limit);
         // Without a limit, any number may be added at the same time.
         let _counting = (limit != usize::MAX).then(|| lock(&self.counting));
         (self.load() < limit).then(|| Arc::clone(&self.requests))
@@ -311,17 +299,23 @@ impl Endpoint {
 
     /// Whether the endpoint is not being avoided.
     pub(crate) fn is_available(&self) -> bool {
-        let is_over = |Failures { count, last }: Failures| {
+        let is_over = |Failures { count, last, .. }: Failures| {
             last.elapsed() > Backoff::new(AVOID, LONGEST_AVOID).after_failures(count)
         };
         !self.has_failed.load(Ordering::Relaxed) || lock(&self.failures).is_none_or(is_over)
     }
 
+    /// Returns the time of the first failure since the last success.
+    pub(crate) fn failing_since(&self) -> Option<Instant> {
+        lock(&self.failures).map(|failures| failures.first)
+    }
+
     /// Notes that the container did not respond, or could not be reached.
     pub(crate) fn failed(&self) {
         let mut failures = lock(&self.failures);
-        let count = failures.map_or(0, |failures| failures.count) + 1;
-        *failures = Some(Failures { count, last: Instant::now() });
+        let last = Instant::now();
+        let (count, first) = failures.map_or((1, last), |known| (known.count + 1, known.first));
+        *failures = Some(Failures { count, first, last });
         self.has_failed.store(true, Ordering::Relaxed);
     }
 
@@ -334,13 +328,16 @@ impl Endpoint {
         }
     }
 
+    /// Notes that clients have waited for it.
+    pub(crate) fn expect_rush(&self) {
+        self.rush_began.get_or_init(Instant::now);
+    }
+
     /// Opens a connection. A failure is noted.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let connected = match &self.sleeper {
-            // Boxed: otherwise it would enlarge the future of every connection.
-            Some(sleeper) => Box::pin(sleeper.connect(self.address)).await,
-            None => timeout(CONNECT, TcpStream::connect(self.address)).await.unwrap_or_else(|late| Err(late.into())),
-        };
+        let left_of_rush = self.rush_began.get().map(|began| CONNECT_IN_RUSH.saturating_sub(began.elapsed()));
+        let limit = left_of_rush.unwrap_or_default().max(CONNECT);
+        let connected = timeout(limit, TcpStream::connect(self.address)).await.unwrap_or_else(|late| Err(late.into()));
         let stream = connected.inspect_err(|_| self.failed())?;
         stream.set_nodelay(true)?;
         // A container that disappears does not close its connections, and those of WebSockets have no timeout.

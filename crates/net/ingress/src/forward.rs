@@ -3,7 +3,7 @@
 use std::{
     net::SocketAddr,
     pin::pin,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use warren_proto::v1;
+use warren_spec::CLIENT_WAIT;
 
 use crate::{
     abort::{self, Deadline},
@@ -36,7 +37,8 @@ use crate::{
     forwarded, headers,
     metrics::{Connection, Metrics},
     outgoing::{Accepted, Outgoing},
-    span, trace, waking,
+    span, trace,
+    waiting::{self, Found, Unserved, Waiter},
 };
 
 /// Timeout for both sides to switch protocols.
@@ -249,7 +251,7 @@ impl Proxy {
             exchange.waits_until = Some(began + longest);
             exchange.waits_until
         };
-        if let Err(why) = self.metrics.waiting.wait(&self.config, client.address(), paused).await {
+        if let Err(why) = self.metrics.waiting.while_paused(&self.config, client.address(), paused).await {
             if self.config.superseded.is_cancelled() {
                 // The client's next request can then wait in the process that replaces this one.
                 connection.retire();
@@ -375,7 +377,7 @@ impl Proxy {
     ///
     /// The response if the request is not forwarded.
     async fn authenticate(&self, auth: &ForwardAuth, headers: &HeaderMap) -> Result<HeaderMap, Refused> {
-        auth::check(auth, headers).await.map_err(|denial| match denial {
+        auth::check(auth, headers, &self.metrics.waiting, &self.config).await.map_err(|denial| match denial {
             Denial::Answered(response) => response,
             Denial::Failed { container, why } => {
                 self.log(&auth.target.service, container, &why);
@@ -385,7 +387,7 @@ impl Proxy {
     }
 
     /// Sends a request to a container, and returns its response. If a container cannot be reached, the request is sent
-    /// to another one.
+    /// to another one, or waits for the one that is on its way.
     ///
     /// # Errors
     ///
@@ -430,23 +432,35 @@ impl Proxy {
         let mut answered = Vec::<SocketAddr>::new();
         let retry = &route.policy.retry;
         retry.count_request();
-        let successor = OnceLock::new();
+        let waits_until = exchange.began + exchange.waited + CLIENT_WAIT;
+        let waits_until = end.map_or(waits_until, |end| end.min(waits_until));
+        let mut unserved = Unserved::Unreachable;
         while let Some(request) = outgoing.next.take().filter(|_| tried.len() < ATTEMPTS) {
             // The same container may be tried again: the request must not count twice.
             exchange.load = None;
             // If all have answered, the one that did so first gets the request again.
             let avoiding = |from: usize| route.pick(first, &[&tried[..], &answered[from..]].concat(), affinity);
-            let mut picked = reserved.take().or_else(|| (0..=answered.len()).find_map(avoiding));
-            if picked.is_none()
-                && successor.get().is_none()
-                && let Some(target) = first.filter(|_| vigil.is_some())
-                // Boxed: otherwise it would enlarge the future of every request.
-                && let Some(endpoint) = Box::pin(self.successor(&target.service, &tried)).await
-            {
-                let endpoint = successor.get_or_init(|| endpoint);
-                picked = endpoint.begin(route.policy.selection.max_requests).map(|load| (target, endpoint, load));
-            }
-            let Some((target, endpoint, load)) = picked else { break };
+            let picked = reserved.take().or_else(|| (0..=answered.len()).find_map(avoiding));
+            let (awaited_target, awaited_endpoint);
+            let (target, endpoint, load) = match (picked, first) {
+                (Some(picked), _) => picked,
+                (None, None) => break,
+                (None, Some(target)) => {
+                    let selection = route.policy.selection;
+                    let waiter = Waiter { target, selection, affinity, tried: &tried, end: waits_until };
+                    // Boxed: otherwise it would enlarge the future of every request.
+                    match Box::pin(self.metrics.waiting.for_container(&self.config, waiter)).await {
+                        Ok(Found { target, endpoint, load }) => {
+                            (awaited_target, awaited_endpoint) = (target, endpoint);
+                            (&*awaited_target, &awaited_endpoint, load)
+                        }
+                        Err(why) => {
+                            unserved = why;
+                            break;
+                        }
+                    }
+                }
+            };
             exchange.service = (target.service != route.service).then(|| target.service.clone());
             exchange.container = exchange.is_recorded().then(|| Arc::clone(endpoint));
             exchange.load = Some(load);
@@ -476,8 +490,7 @@ impl Proxy {
                 Some(Ok((response, ..))) => {
                     let took = began.elapsed();
                     endpoint.tally().answered(response.status(), took);
-                    // The wait for a sleeping service says nothing about its containers.
-                    exchange.upstream = endpoint.sleeper.is_none().then_some(took);
+                    exchange.upstream = Some(took);
                     Some(response.status())
                 }
                 Some(Err(_)) => None,
@@ -558,29 +571,18 @@ impl Proxy {
         if was_reached {
             return refuse(StatusCode::BAD_GATEWAY, "the container closed the connection without a response");
         }
-        // The reason may have arrived while the request waited.
-        if let Some(why) = first.and_then(|target| self.config.get().refusal(&target.service).map(str::to_owned)) {
-            return Err(unavailable(&format!("the service cannot wake now: {why}")));
-        }
-        Err(unavailable(if route.is_at_limit() {
-            "all containers of the service are busy"
-        } else {
-            "no container of the service can be reached"
-        }))
-    }
-
-    /// Returns where a request goes on after the containers of a service that may sleep have refused it. The last one may
-    /// just have ended: the next configuration then lets requests wait for another.
-    async fn successor(&self, service: &str, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
-        let (port, end) = (tried.first()?.port(), Instant::now() + waking::END_IS_KNOWN);
-        while Instant::now() < end && self.config.get().refusal(service).is_none() {
-            waking::pause().await;
-            let untried = self.config.get().untried_endpoint(service, port, tried).cloned();
-            if untried.is_some() {
-                return untried;
+        Err(match unserved {
+            Unserved::Unreachable if route.is_at_limit() => unavailable("all containers of the service are busy"),
+            Unserved::Late if end == Some(waits_until) => {
+                Box::new(text(StatusCode::GATEWAY_TIMEOUT, &unserved.to_string()))
             }
-        }
-        None
+            Unserved::Superseded => {
+                // The client's next request can then wait in the process that replaces this one.
+                connection.retire();
+                unavailable(&unserved.to_string())
+            }
+            _ => unavailable(&unserved.to_string()),
+        })
     }
 
     /// Logs why a container has not responded, but not for every request.
@@ -609,7 +611,7 @@ async fn reserve<'a>(
         if picked.is_some() || !route.has_endpoint() || Instant::now() >= end {
             return picked;
         }
-        waking::pause().await;
+        tokio::time::sleep(waiting::jitter()).await;
     }
 }
 

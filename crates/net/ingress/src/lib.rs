@@ -18,7 +18,6 @@
 //! | `proxy_protocol` | addresses of clients behind load balancers that forward TCP |
 //! | `forward` | one request |
 //! | `client`, `forwarded` | address and certificate of a client, also behind load balancers |
-//! | `pause` | requests that wait because their ingress is paused |
 //! | `policy` | which clients are served, and what is changed in requests and responses |
 //! | `rate_limit` | how many requests each client may send |
 //! | `auth` | asks a service whether a request may be forwarded |
@@ -27,7 +26,7 @@
 //! | `headers` | which headers are forwarded |
 //! | `hash` | which requests the same container gets |
 //! | `endpoint`, `early_response` | connections to a container |
-//! | `waking` | requests that wait for a sleeping service |
+//! | `waiting` | requests that wait for a container, or because their ingress is paused |
 //! | `uptime` | checks of monitors, which neither wake a service nor keep it awake |
 //! | `mirror` | copies of requests for another service |
 //! | `error_page` | bodies that users define for error responses |
@@ -63,7 +62,6 @@ mod metrics;
 mod mirror;
 mod outgoing;
 mod passthrough;
-mod pause;
 mod policy;
 pub mod program;
 mod proxy_protocol;
@@ -75,7 +73,7 @@ mod span;
 mod trace;
 mod uptime;
 mod validation;
-mod waking;
+mod waiting;
 mod web_ui;
 mod workers;
 

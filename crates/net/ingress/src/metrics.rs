@@ -23,7 +23,7 @@ use warren_histogram::Histogram;
 use warren_proto::v1;
 use warren_telemetry::{Measurement, Series, exponential};
 
-use crate::{pause::Waiting, routes::RouteMetrics, span::Spans};
+use crate::{routes::RouteMetrics, span::Spans, waiting::Waiting};
 
 /// How long the counts of a removed rule are kept at least, so that its last requests are scraped.
 const KEPT: Duration = Duration::from_secs(300);
@@ -210,7 +210,7 @@ impl Metrics {
         let connections = [("active", active), ("idle", open.saturating_sub(active))].map(|(state, count)| {
             Series::new("warren_ingress_connections", &[("state", state)], Measurement::Gauge(count as f64))
         });
-        let waiting = Measurement::Gauge(self.waiting.count() as f64);
+        let waiting = Measurement::Gauge(self.waiting.paused() as f64);
         let waiting = [Series::new("warren_ingress_paused_requests", &[], waiting)];
         let lost = Measurement::Counter(self.spans.lost() as f64);
         let lost = [Series::new("warren_ingress_spans_lost_total", &[], lost)];

@@ -104,7 +104,7 @@ impl RequestCopy {
         counted.result = "failed".to_owned();
         // Its load is not counted: a copy must not displace a client's request from a container that serves both.
         let picked = counted.mirror.target.pick(Selection::default(), &[], Affinity::default());
-        let Some(endpoint) = picked.cloned() else { return };
+        let Some(endpoint) = picked.cloned() else { return counted.mirror.target.wake().await };
         parts.headers.remove(TRANSFER_ENCODING);
         parts.headers.remove(TRAILER);
         if !body.is_empty() {

@@ -8,7 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::net::sockopt;
@@ -19,6 +19,7 @@ use tokio::{
         tcp::{ReadHalf, WriteHalf},
     },
 };
+use warren_spec::CLIENT_WAIT;
 
 use crate::{
     config::{Affinity, Route},
@@ -27,6 +28,7 @@ use crate::{
     hash::Key,
     metrics::Connection,
     proxy_protocol::{self, Addresses},
+    waiting::{Unserved, Waiter},
 };
 
 /// Size of the buffer of each direction in bytes.
@@ -56,7 +58,7 @@ impl Passthrough {
     pub(crate) async fn forward(self, proxy: &Proxy, connection: &Arc<Connection>) -> io::Result<()> {
         let Self { mut stream, addresses, host, received, route } = self;
         let Addresses { client, destination } = addresses;
-        let count = |service, result| proxy.metrics.connected(service, result);
+        let count = |service: &str, result| proxy.metrics.connected(service, result);
         if !route.policy.allows(client.ip()) {
             count(&route.service, "denied");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "this address is not allowed"));
@@ -120,24 +122,29 @@ async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, is_reset: &AtomicBo
     }
 }
 
-/// Connects to a container. If it cannot be reached, tries another one: nothing has been sent yet.
-async fn connect<'a>(
-    proxy: &Proxy,
-    route: &'a Route,
-    client: IpAddr,
-) -> io::Result<(TcpStream, &'a Arc<Endpoint>, Load)> {
+/// Connects to a container. If it cannot be reached, tries another one, or waits for one: nothing has been sent yet.
+async fn connect(proxy: &Proxy, route: &Route, client: IpAddr) -> io::Result<(TcpStream, Arc<Endpoint>, Load)> {
+    let unreachable = |why: Unserved| io::Error::new(io::ErrorKind::NotConnected, why.to_string());
     let affinity = Affinity { cookie: None, key: Key::of_client(client) };
-    let (first, mut tried) = (route.target(affinity), Vec::new());
+    let target = route.target(affinity).ok_or_else(|| unreachable(Unserved::Unreachable))?;
+    let (mut tried, end) = (Vec::new(), Instant::now() + CLIENT_WAIT);
     while tried.len() < ATTEMPTS {
-        let Some((target, endpoint, load)) = route.pick(first, &tried, affinity) else { break };
+        let (endpoint, load) = match route.pick(Some(target), &tried, affinity) {
+            Some((_, endpoint, load)) => (Arc::clone(endpoint), load),
+            None => {
+                let waiter = Waiter { target, selection: route.policy.selection, affinity, tried: &tried, end };
+                let found = proxy.metrics.waiting.for_container(&proxy.config, waiter).await.map_err(unreachable)?;
+                (found.endpoint, found.load)
+            }
+        };
         match endpoint.connect().await {
             Ok(stream) => {
                 endpoint.responded();
                 return Ok((stream, endpoint, load));
             }
-            Err(error) => proxy.log(&target.service, Some(endpoint.address()), &error.to_string()),
+            Err(error) => proxy.log(endpoint.service(), Some(endpoint.address()), &error.to_string()),
         }
         tried.push(endpoint.address());
     }
-    Err(io::Error::new(io::ErrorKind::NotConnected, "no container of the service can be reached"))
+    Err(unreachable(Unserved::Unreachable))
 }

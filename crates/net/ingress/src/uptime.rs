@@ -36,8 +36,6 @@ pub(crate) struct Vigil {
     /// A check that has passed is forwarded again in the next period: clients that do not come through this ingress may
     /// keep the service awake. Periods begin at the same time on all nodes, so the service can fall asleep within each.
     period: Duration,
-    /// Why its clients are refused, if they are.
-    pub(crate) refusal: Option<String>,
     passed: Arc<Passed>,
 }
 
@@ -76,7 +74,6 @@ impl Vigil {
         Some(Self {
             sleeps_well: status.sleeps_well,
             period: idle_after.saturating_mul(2).saturating_add(FALLING_ASLEEP),
-            refusal: Some(status.refusal.clone()).filter(|why| !why.is_empty()),
             passed: before.filter(|_| is_served).map(|before| Arc::clone(&before.passed)).unwrap_or_default(),
         })
     }

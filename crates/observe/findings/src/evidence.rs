@@ -160,7 +160,9 @@ impl Evidence<'_> {
         !is_mended && self.moment().is_recent(failures.last)
     }
 
-    pub(crate) fn unix_time(&self, time: Seconds) -> i64 {
+    /// Converts a time on the clock of the signals.
+    #[must_use]
+    pub fn unix_time(&self, time: Seconds) -> i64 {
         i64::from(time) + self.clock_offset
     }
 

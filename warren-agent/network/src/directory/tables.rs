@@ -11,6 +11,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
+/// Why the clients of a service that is overdue are refused.
+const OVERDUE: &str = "no container has become ready in time";
+
 /// The node's subnets and the cluster's networks, as assigned by a manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addressing {
@@ -68,6 +71,9 @@ pub struct Tables {
     /// The `start_rules` of the services, by id.
     #[serde(default)]
     pub start_rules: BTreeMap<String, v1::StartRules>,
+    /// Ids of the services whose expected containers have not come in time.
+    #[serde(skip)]
+    pub overdue: BTreeSet<String>,
     /// Whether this node has stopped answering pings, so that the others eject its endpoints.
     #[serde(skip)]
     pub has_fallen_silent: bool,
@@ -181,7 +187,8 @@ impl Tables {
     }
 
     /// Makes a change to the tables as they are without ejections. Then ejects the endpoints on silent nodes, except
-    /// from services that have no others: the fault may be in the pings, or over in a moment.
+    /// from services that have no others: the fault may be in the pings, or over in a moment. Services that are
+    /// overdue get their refusal.
     pub(super) fn change<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
         let ejected = std::mem::take(&mut self.ejected);
         for endpoint in self.services.values_mut().flat_map(|service| &mut service.endpoints) {
@@ -190,6 +197,9 @@ impl Tables {
         let outcome = change(self);
         let is_silent = |endpoint: &v1::Endpoint| self.silent.contains(&endpoint.node_id);
         for service in self.services.values_mut() {
+            if service.is_expected {
+                service.refusal = if self.overdue.contains(&service.id) { OVERDUE } else { "" }.to_owned();
+            }
             if service.endpoints.iter().any(|endpoint| endpoint.healthy && !is_silent(endpoint)) {
                 for endpoint in service.endpoints.iter_mut().filter(|endpoint| endpoint.healthy && is_silent(endpoint))
                 {
@@ -209,6 +219,11 @@ impl Tables {
 
     fn serving(&self) -> impl Iterator<Item = &str> {
         self.services.values().flat_map(v1::ServiceEntry::serving).map(|endpoint| endpoint.container_id.as_str())
+    }
+
+    /// Returns the ids of the services whose clients wait.
+    pub(crate) fn awaited(&self) -> BTreeSet<String> {
+        self.services.values().filter(|service| service.is_awaited()).map(|service| service.id.clone()).collect()
     }
 
     /// Returns the address at which other nodes reach this one.

@@ -113,6 +113,7 @@ impl Guards<'_> {
         let containers = &self.containers;
         let is_foreign = String::from_iter(self.own_links().map(|link| format!("iifname != {link} ")));
         vec![
+            holding::closed_port(),
             // Also those of published ports on loopback addresses.
             "ct direction reply accept".to_owned(),
             format!("{is_foreign}goto refuse-marked"),
@@ -127,9 +128,9 @@ impl Guards<'_> {
     /// These rules see the destination after its translation.
     fn forward(&self) -> Vec<String> {
         let containers = &self.containers;
+        let mut rules = vec![holding::closed_port()];
         // No later rule would stop these: they go to a container, and isolation leaves open TCP connections alone.
-        let mut rules =
-            Vec::from_iter(self.own_links().map(|link| format!("{ESTABLISHED} oifname {link} goto {INTERNAL}")));
+        rules.extend(self.own_links().map(|link| format!("{ESTABLISHED} oifname {link} goto {INTERNAL}")));
         rules.extend(self.own_links().map(|link| format!("{INVALID} iifname {link} drop")));
         let rooms = holding::room_addresses(self.addressing);
         rules.extend(rooms.map(|(ip, room)| format!("{ip} daddr {room} ct status dnat accept")));

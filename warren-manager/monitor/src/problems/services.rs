@@ -22,7 +22,7 @@ use warren_proto::{
     legacy,
     v1::{self, JobRunState, Problem, Severity},
 };
-use warren_spec::{Stack, WAKE_TIMEOUT};
+use warren_spec::{CLIENT_WAIT, Stack};
 
 use super::{kind::ProblemKind, problem::ProblemSubject, section::Section};
 use crate::inputs::Scope;
@@ -40,7 +40,7 @@ const STUCK: Duration = Duration::from_secs(30);
 
 /// How long new containers may take to become ready before that is worth a warning: the time that a client waits for a
 /// sleeping service.
-const STARTING: Duration = WAKE_TIMEOUT;
+const STARTING: Duration = CLIENT_WAIT;
 
 /// A slot whose containers crash twice within this time is in a crash loop, however long each of them runs. Kubernetes
 /// forgets a crash after the same ten minutes.

@@ -8,7 +8,7 @@ use warren_manager_state::{
 };
 use warren_proto::v1::ScalingPhase::*;
 
-use warren_spec::WAKE_TIMEOUT;
+use warren_spec::CLIENT_WAIT;
 
 use super::{usage::WARM_UP, *};
 use crate::{Health, dependencies::holding_up, reconciler};
@@ -19,7 +19,7 @@ struct Leader {
     autoscaler: Autoscaler,
     seconds: u64,
     loads: BTreeMap<NodeId, NodeLoad>,
-    calls: BTreeMap<ServiceId, String>,
+    calls: BTreeMap<ServiceId, Call>,
     obstacle: Option<&'static str>,
     is_confirming: bool,
     is_starting: bool,
@@ -39,6 +39,10 @@ fn following(max: u32) -> v1::Autoscale {
 fn sleeping() -> v1::Autoscale {
     let idle_after = Some(Duration::from_secs(30).into());
     v1::Autoscale { min_replicas: Some(0), max_replicas: Some(1), idle_after, ..Default::default() }
+}
+
+fn client() -> Call {
+    Call { why: "a client".to_owned(), waited: Duration::ZERO }
 }
 
 fn named(name: &str, autoscale: v1::Autoscale) -> Service {
@@ -250,7 +254,7 @@ fn a_client_keeps_the_containers_of_a_service_that_falls_asleep() {
     for got_through in [true, false] {
         let mut leader = Leader::of(sleeping());
         leader.until(FallingAsleep);
-        leader.calls.extend((!got_through).then(|| ("web".into(), "a client".to_owned())));
+        leader.calls.extend((!got_through).then(|| ("web".into(), client())));
         leader.run(1, |_| Some(u8::from(got_through).into()));
         leader.idle(29);
         assert_eq!((leader.phase("web"), &leader.changes), (Awake, &vec![]));
@@ -268,7 +272,7 @@ fn a_dependency_wakes_with_its_dependant_and_sleeps_after_it() {
     assert_eq!(leader.phase("db"), Asleep);
 
     leader.is_starting = false;
-    leader.calls.insert("web".into(), "a client".to_owned());
+    leader.calls.insert("web".into(), client());
     leader.idle(2);
     assert_eq!([leader.phase("web"), leader.phase("db")], [Waking; 2]);
     let unmet = holding_up(&leader.state, &web).unwrap();
@@ -320,7 +324,7 @@ fn a_service_that_cannot_wake_stops_holding_clients_and_does_not_sleep() {
     leader.idle(1);
     leader.is_starting = false;
     leader.obstacle = Some("a node cannot wake it");
-    leader.idle(WAKE_TIMEOUT.as_secs());
+    leader.idle(CLIENT_WAIT.as_secs());
     assert_eq!(leader.phase("web"), Waking);
     leader.obstacle = None;
     leader.idle(500);

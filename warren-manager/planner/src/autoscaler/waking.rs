@@ -1,15 +1,15 @@
 //! What becomes of a service that may sleep while it has no ready container, and of the clients that wait for one.
 //!
-//! A client waits for [`WAKE_TIMEOUT`] at most. When the next one would wait in vain, it is refused instead, but never
+//! A client waits for [`CLIENT_WAIT`] at most. When the next one would wait in vain, it is refused instead, but never
 //! for good: whatever has ended the last container, a later client gets another try.
 
 use std::time::Duration;
 
 use warren_manager_state::{ClientRefusal, Container, Desired, ScalingStep, duration};
 use warren_proto::v1::ScalingPhase;
-use warren_spec::WAKE_TIMEOUT;
+use warren_spec::CLIENT_WAIT;
 
-use super::{ScalingPlan, ServiceRound, Track};
+use super::{ScalingPlan, ServiceRound, Track, Wait};
 use crate::dependencies::holding_up_return;
 
 /// Time from a failed wake-up until a client may cause the next one.
@@ -21,17 +21,17 @@ const USUAL_START: Duration = Duration::from_secs(10);
 
 impl<'a> ServiceRound<'a> {
     /// Keeps the service awake for the next SYN of a client that has waited. Its kernel doubles the pause between them, so
-    /// that comes within as long again. The service is kept for [`WAKE_TIMEOUT`] at most.
+    /// that comes within as long again. The service is kept for [`CLIENT_WAIT`] at most.
     pub(super) fn postpone_sleep(&self, track: &mut Track) {
         let uptime = self.observed.uptime;
-        if self.observed.calls.contains_key(&self.service.id) {
-            track.called_at.get_or_insert(uptime);
-        }
+        let known = track.longest_wait.take().map(|wait| wait.length_then + (uptime - wait.noted_at));
+        let reported = self.observed.calls.get(&self.service.id).map(|call| call.waited);
+        let Some(waited) = known.max(reported) else { return };
 
-        // A service that still refuses clients is about to change its stage, which would reset `needed_until`.
-        let takes_clients = self.scaling.phase == ScalingPhase::Awake && self.scaling.refusal.is_none();
-        if let Some(called_at) = track.called_at.take_if(|_| takes_clients && self.answers()) {
-            track.needed_until = track.needed_until.max(uptime + (uptime - called_at).min(WAKE_TIMEOUT));
+        if self.scaling.phase == ScalingPhase::Awake && self.answers() {
+            track.needed_until = track.needed_until.max(uptime + waited.min(CLIENT_WAIT));
+        } else {
+            track.longest_wait = Some(Wait { noted_at: uptime, length_then: waited });
         }
     }
 
@@ -54,7 +54,7 @@ impl<'a> ServiceRound<'a> {
         } else if needs_client {
             self.while_down()
         } else {
-            let is_overdue = uptime - track.unready_since >= WAKE_TIMEOUT && self.state.holds_clients(self.service);
+            let is_overdue = uptime - track.unready_since >= CLIENT_WAIT && self.state.holds_clients(self.service);
             is_overdue.then(|| self.enter(ScalingPhase::Awake, Some(ClientRefusal::NotReady)))
         }
     }
@@ -87,7 +87,7 @@ impl<'a> ServiceRound<'a> {
     fn call(&self) -> Option<String> {
         let mut dependants = self.state.dependants_of(self.service);
         let waking = dependants.find(|dependant| self.state.phase_of(&dependant.id) == ScalingPhase::Waking);
-        let client = self.observed.calls.get(&self.service.id).cloned();
+        let client = self.observed.calls.get(&self.service.id).map(|call| call.why.clone());
         client.or_else(|| waking.map(|dependant| format!("{} depends on it", dependant.spec.name)))
     }
 
@@ -99,7 +99,7 @@ impl<'a> ServiceRound<'a> {
 
         let stopping_for = uptime - track.awake_at;
         let stop_left = self.awaited_stop().map_or(Duration::ZERO, |timeout| timeout.saturating_sub(stopping_for));
-        let is_slow = stopping_for >= USUAL_STOP && stop_left + USUAL_START > WAKE_TIMEOUT;
+        let is_slow = stopping_for >= USUAL_STOP && stop_left + USUAL_START > CLIENT_WAIT;
         let refusal = (is_slow || self.has_stopping_dependency()).then_some(ClientRefusal::Stopping);
         if !stop_left.is_zero() || refusal.is_some() {
             track.unready_since = uptime;
@@ -107,7 +107,7 @@ impl<'a> ServiceRound<'a> {
         }
 
         // After the timeout it is a service without a ready container, and so a problem.
-        if uptime - track.unready_since >= WAKE_TIMEOUT {
+        if uptime - track.unready_since >= CLIENT_WAIT {
             return Some(self.enter(ScalingPhase::Awake, Some(ClientRefusal::NotReady)));
         }
         let step = self.enter(ScalingPhase::Waking, refusal);

@@ -15,10 +15,14 @@ use crate::{
 pub(super) const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// The longest wait for a request.
 const MAX_WAIT: Duration = Duration::from_secs(30);
+/// The same while no other container serves, so that all new clients wait too.
+const MAX_WAIT_OF_LAST: Duration = Duration::from_secs(10);
 /// The longest wait for a node's report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time in which the last connection arrives at the container, and shows in a report.
 const TRANSIT: Duration = Duration::from_millis(250);
+/// The same in a cluster of one node, where it has no network to cross.
+const LOCAL_TRANSIT: Duration = Duration::from_millis(20);
 
 /// The rule by which a drain ends.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +32,8 @@ pub(super) enum Grace {
     UntilIdle {
         /// How long clients may still connect, because they remember its address.
         cached_for: Duration,
+        /// The time after that from which a report has all connections, and the interval of reports.
+        transit: Duration,
         /// Bounds of the wait after that.
         min: Duration,
         max: Duration,
@@ -52,15 +58,29 @@ impl Grace {
             return Self::Fixed(cached_for + IN_FLIGHT);
         }
         let has_udp = ports.iter().any(|port| port.protocol() == v1::Protocol::Udp);
-        // While no other container serves, the wait for one request would fail all new ones.
         let is_relieved = state
             .containers_of(&container.service)
             .any(|other| other.desired == Desired::Running && other.status.serves());
+        let do_clients_wait = spec.is_some_and(|spec| !spec.is_idle());
+        let transit = if is_relieved || state.nodes().nth(1).is_some() { TRANSIT } else { LOCAL_TRANSIT };
         Self::UntilIdle {
             cached_for,
+            transit,
             // Resolvers count a TTL in whole seconds. On the host, the node's own connections pass for health checks.
-            min: if has_udp || is_cached || is_on_host { IN_FLIGHT } else { TRANSIT },
-            max: if is_relieved { MAX_WAIT } else { IN_FLIGHT },
+            min: if has_udp || is_cached || is_on_host { IN_FLIGHT } else { transit },
+            max: match (is_relieved, do_clients_wait) {
+                (true, _) => MAX_WAIT,
+                (false, true) => MAX_WAIT_OF_LAST,
+                (false, false) => IN_FLIGHT,
+            },
+        }
+    }
+
+    /// Returns the interval at which the container's node must report its requests; `None` if they do not matter.
+    pub(super) fn report_interval(self) -> Option<Duration> {
+        match self {
+            Self::Fixed(_) => None,
+            Self::UntilIdle { transit, .. } => Some(transit),
         }
     }
 
@@ -69,19 +89,19 @@ impl Grace {
     pub(super) fn end(self, left: Instant, occupancy: Occupancy, held_at: &mut Option<Instant>) -> Option<Instant> {
         match self {
             Self::Fixed(delay) => left.checked_add(delay),
-            Self::UntilIdle { cached_for, min, max } => {
+            Self::UntilIdle { cached_for, transit, min, max } => {
                 let unreachable_at = left + cached_for;
-                Some(unreachable_at + wait(unreachable_at, occupancy, held_at).clamp(min, max))
+                Some(unreachable_at + wait(unreachable_at, transit, occupancy, held_at).clamp(min, max))
             }
         }
     }
 }
 
-fn wait(unreachable_at: Instant, occupancy: Occupancy, held_at: &mut Option<Instant>) -> Duration {
+fn wait(unreachable_at: Instant, transit: Duration, occupancy: Occupancy, held_at: &mut Option<Instant>) -> Duration {
     let deadline = unreachable_at + IN_FLIGHT;
     match occupancy {
         Occupancy::Unknown => IN_FLIGHT,
-        Occupancy::Reported { at, may_have_clients: false, .. } if at >= unreachable_at + TRANSIT => Duration::ZERO,
+        Occupancy::Reported { at, may_have_clients: false, .. } if at >= unreachable_at + transit => Duration::ZERO,
         // Later requests do not count: a busy pool of connections always has one in flight.
         Occupancy::Reported { at, oldest_request: Some(began), .. } if began <= deadline => {
             *held_at = Some(at).filter(|at| *at > deadline);
@@ -107,6 +127,7 @@ mod tests {
         let mut waits = |at, may_have_clients, began: Option<u64>| {
             wait(
                 left,
+                TRANSIT,
                 Occupancy::Reported { at: after(at), may_have_clients, oldest_request: began.map(after) },
                 &mut held_at,
             )

@@ -15,10 +15,6 @@ use crate::{
     state::{Container, duration},
 };
 
-/// Time between a node's reports. They begin with a drain's wait, whose usual lengths are multiples of it, so the
-/// deciding report comes without delay.
-const INTERVAL: Duration = Duration::from_millis(250);
-
 /// What is known about the clients of a container.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Occupancy {
@@ -55,16 +51,18 @@ struct LatestSamples {
 }
 
 impl Occupancies {
-    /// Keeps calls open for exactly these containers. One that has failed is opened again.
-    pub(super) fn follow<'a>(&mut self, relay: &Relay, containers: impl Iterator<Item = &'a Container>) {
-        let wanted: BTreeMap<_, _> = containers.filter_map(|container| Some((key(container)?, container))).collect();
+    /// Keeps calls open for exactly these containers, each with the interval of its reports. One that has failed is opened
+    /// again. Reports begin with a drain's wait, whose usual lengths are multiples of their interval, so the deciding one
+    /// comes without delay.
+    pub(super) fn follow<'a>(&mut self, relay: &Relay, containers: impl Iterator<Item = (&'a Container, Duration)>) {
+        let wanted = BTreeMap::from_iter(containers.filter_map(|watched| Some((key(watched.0)?, watched))));
         self.calls.retain(|key, call| wanted.contains_key(key) && !call.task.is_finished());
-        for (key, container) in wanted {
+        for (key, (container, interval)) in wanted {
             self.calls.entry(key).or_insert_with_key(|(node, _)| {
                 self.opened += 1;
                 let request = v1::AgentStatsRequest {
                     id: format!("drain-{}", self.opened),
-                    interval: Some(INTERVAL.into()),
+                    interval: Some(interval.into()),
                     sample_services: vec![container.qualified_service_name()],
                     is_for_drain: true,
                     ..Default::default()

@@ -65,7 +65,7 @@ impl FixedResponse {
 /// A service that decides which requests are forwarded.
 #[derive(Debug)]
 pub(crate) struct ForwardAuth {
-    pub(crate) target: Target,
+    pub(crate) target: Arc<Target>,
     /// Path and query of the requests to it.
     pub(crate) path: Uri,
     /// Headers of its responses that are added to forwarded requests.
@@ -75,7 +75,7 @@ pub(crate) struct ForwardAuth {
 /// A service that gets copies of requests.
 #[derive(Debug)]
 pub(crate) struct Mirror {
-    pub(crate) target: Target,
+    pub(crate) target: Arc<Target>,
     /// Share of the requests that are copied.
     pub(crate) percent: u32,
 }
@@ -111,7 +111,7 @@ pub(crate) struct Route {
     /// Whether `rewrite` is undone in the `Location` of responses.
     pub(crate) rewrites_location: bool,
     /// Without those of weight 0.
-    pub(super) targets: Vec<Target>,
+    pub(super) targets: Vec<Arc<Target>>,
     /// Counter for weighted round robin over the targets.
     pub(super) next: AtomicU64,
 }
@@ -133,16 +133,17 @@ impl Route {
         self.respond.as_ref().is_some_and(|fixed| fixed.status >= StatusCode::BAD_REQUEST)
     }
 
-    /// Returns the target for a new request, by weight. Those without an available endpoint get none, unless this is
-    /// true of all. Sticky sessions stay at the target with the endpoint of their cookie.
+    /// Returns the target for a new request, by weight. Those without an available endpoint get none, unless they sleep or
+    /// this is true of all. Sticky sessions stay at the target with the endpoint of their cookie.
     pub(crate) fn target(&self, Affinity { cookie, key }: Affinity<'_>) -> Option<&Target> {
         if self.targets.len() < 2 {
-            return self.targets.first();
+            return self.targets.first().map(Arc::as_ref);
         }
         let known = cookie.and_then(|cookie| self.targets.iter().find(|target| target.has_session(cookie)));
-        known.or_else(|| {
+        let chosen = known.or_else(|| {
             let is_available = |target: &Target| target.endpoints.iter().any(|endpoint| endpoint.is_available());
-            let weight = |target: &Target| if is_available(target) { target.weight } else { 0 };
+            let weight =
+                |target: &Arc<Target>| if is_available(target) || target.is_asleep() { target.weight } else { 0 };
             if self.policy.selection.balancing == v1::Balancing::Hash {
                 let targets = self.targets.iter().map(|target| (target.name.as_str(), weight(target)));
                 return self.targets.get(key.share(targets)?);
@@ -150,7 +151,8 @@ impl Route {
             let weights: Vec<_> = self.targets.iter().map(weight).collect();
             let turn = self.next.fetch_add(1, Ordering::Relaxed);
             self.targets.get(warren_routing::share(&weights, turn).unwrap_or(0))
-        })
+        });
+        chosen.map(Arc::as_ref)
     }
 
     /// Whether this cookie for sticky sessions leads to an endpoint that is available, even if it is at its limit of
@@ -167,23 +169,20 @@ impl Route {
 
     /// Returns an endpoint that is not in `tried`, and its target: `first`, or another one if all endpoints of `first`
     /// have been tried or are at their limit of concurrent requests. The request is counted there until the load is
-    /// dropped.
+    /// dropped. `None` too if `first` sleeps: it would never wake if the others took its requests.
     pub(crate) fn pick<'a>(
         &'a self,
         first: Option<&'a Target>,
         tried: &[SocketAddr],
         affinity: Affinity<'_>,
     ) -> Option<(&'a Target, &'a Arc<Endpoint>, Load)> {
-        let selection = self.policy.selection;
-        loop {
-            let mut targets = first.into_iter().chain(&self.targets);
-            let (target, endpoint) =
-                targets.find_map(|target| Some((target, target.pick(selection, tried, affinity)?)))?;
-            // Fails if another request has meanwhile brought the endpoint to its limit: then picks again.
-            if let Some(load) = endpoint.begin(selection.max_requests) {
-                return Some((target, endpoint, load));
-            }
+        if first.is_some_and(Target::is_asleep) {
+            return None;
         }
+        first.into_iter().chain(self.targets.iter().map(Arc::as_ref)).find_map(|target| {
+            let (endpoint, load) = target.begin(self.policy.selection, tried, affinity)?;
+            Some((target, endpoint, load))
+        })
     }
 
     /// Whether one of its services has a ready container.
@@ -193,7 +192,6 @@ impl Route {
 
     /// Whether an endpoint has as many requests as it may have.
     pub(crate) fn is_at_limit(&self) -> bool {
-        let mut endpoints = self.targets.iter().flat_map(|target| &target.endpoints);
-        endpoints.any(|endpoint| !endpoint.has_room(self.policy.selection.max_requests))
+        self.targets.iter().any(|target| target.is_at_limit(self.policy.selection))
     }
 }

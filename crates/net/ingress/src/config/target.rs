@@ -7,13 +7,20 @@ use std::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use either::Either;
 use rand::seq::IteratorRandom as _;
+use tokio::{net::TcpStream, time::timeout};
 use warren_proto::v1;
 
-use crate::{endpoint::Endpoint, hash::Key, policy::Selection, uptime::Vigil};
+use crate::{
+    endpoint::{Endpoint, Load},
+    hash::Key,
+    policy::Selection,
+    uptime::Vigil,
+};
 
 /// Session affinity: the values by which related requests are sent to the same endpoint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,6 +45,36 @@ pub(crate) struct Target {
     pub(super) split: Option<Box<Split>>,
     /// Set if the service may sleep.
     pub(crate) vigil: Option<Arc<Vigil>>,
+    pub(crate) prospect: Prospect,
+}
+
+/// What a client can expect that finds no endpoint at a target.
+#[derive(Debug)]
+pub(crate) enum Prospect {
+    /// Containers are ready. If they end, others are awaited.
+    Served,
+    /// None is ready, and one is on its way.
+    Awaited,
+    /// The same, once a connection to this virtual address has woken the service.
+    Asleep(SocketAddr),
+    /// It need not wait, for this reason, which may be unknown.
+    Refused(String),
+}
+
+impl Prospect {
+    pub(super) fn new(service: &v1::ServiceEntry, port: u32) -> Self {
+        if !service.lets_clients_wait() {
+            return Self::Refused(service.refusal.clone());
+        }
+        if !service.is_awaited() {
+            return Self::Served;
+        }
+        let address = service.virtual_addresses.first().and_then(|address| address.parse().ok());
+        match (address, u16::try_from(port)) {
+            (Some(address), Ok(port)) if service.is_woken_by_clients() => Self::Asleep(SocketAddr::new(address, port)),
+            _ => Self::Awaited,
+        }
+    }
 }
 
 /// The endpoints of a target, divided into the two sides of a deployment.
@@ -94,6 +131,43 @@ impl Target {
             let has_other = untried().any(|endpoint| endpoint.is_available());
             untried().find(|endpoint| !has_other && has_room(endpoint))
         })
+    }
+
+    /// Like [`Self::pick`]. The request is counted at the endpoint until the load is dropped.
+    pub(crate) fn begin(
+        &self,
+        selection: Selection,
+        tried: &[SocketAddr],
+        affinity: Affinity<'_>,
+    ) -> Option<(&Arc<Endpoint>, Load)> {
+        loop {
+            let endpoint = self.pick(selection, tried, affinity)?;
+            // Fails if another request has meanwhile brought the endpoint to its limit: then picks again.
+            if let Some(load) = endpoint.begin(selection.max_requests) {
+                return Some((endpoint, load));
+            }
+        }
+    }
+
+    /// Whether an endpoint has as many requests as it may have.
+    pub(crate) fn is_at_limit(&self, selection: Selection) -> bool {
+        self.endpoints.iter().any(|endpoint| !endpoint.has_room(selection.max_requests))
+    }
+
+    /// Returns when the last of its endpoints that fail has begun to.
+    pub(crate) fn failing_since(&self) -> Option<Instant> {
+        self.endpoints.iter().filter_map(|endpoint| endpoint.failing_since()).max()
+    }
+
+    pub(super) fn is_asleep(&self) -> bool {
+        matches!(self.prospect, Prospect::Asleep(_))
+    }
+
+    /// Wakes the service if it sleeps, as any other client does: the node reports the SYN, and drops it.
+    pub(crate) async fn wake(&self) {
+        if let Prospect::Asleep(address) = self.prospect {
+            let _ = timeout(Duration::ZERO, TcpStream::connect(address)).await;
+        }
     }
 
     /// Whether this cookie for sticky sessions leads to an endpoint that is available.

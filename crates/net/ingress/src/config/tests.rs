@@ -19,6 +19,7 @@ fn target(count: u8) -> Target {
         next: AtomicUsize::default(),
         split: None,
         vigil: None,
+        prospect: Prospect::Served,
     }
 }
 

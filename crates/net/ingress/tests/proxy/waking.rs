@@ -58,8 +58,13 @@ async fn an_uptime_check_is_forwarded_only_if_there_is_something_to_learn() {
     };
     let apply = async |endpoints: &[_], sleeps_well, refusal: &str| {
         let idle_after = Some(std::time::Duration::from_secs(86_400).into());
-        let sleep = Some(v1::SleepStatus { sleeps_well, refusal: refusal.to_owned(), idle_after });
-        world.apply(vec![spec.clone()], vec![v1::ServiceEntry { sleep, ..service("web", endpoints) }]).await;
+        let sleep = Some(v1::SleepStatus { sleeps_well, idle_after, ..Default::default() });
+        world
+            .apply(
+                vec![spec.clone()],
+                vec![v1::ServiceEntry { sleep, refusal: refusal.to_owned(), ..service("web", endpoints) }],
+            )
+            .await;
     };
     let send = async |line: &str, agent: &str| {
         world.send(&format!("{line} HTTP/1.1\r\nHost: a\r\nUser-Agent: {agent}\r\nConnection: close\r\n\r\n")).await
@@ -78,5 +83,5 @@ async fn an_uptime_check_is_forwarded_only_if_there_is_something_to_learn() {
 
     apply(&[], false, "it is broken").await;
     let answer = send("GET /up", "curl").await;
-    assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("cannot wake now: it is broken"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("can be reached: it is broken"), "{answer}");
 }

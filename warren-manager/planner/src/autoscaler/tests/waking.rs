@@ -64,7 +64,7 @@ impl Host {
 
     /// Returns for how many seconds a client waits until it is answered, or why it is refused.
     fn visit(&mut self) -> Result<u64, Option<ClientRefusal>> {
-        for waited in 0..=WAKE_TIMEOUT.as_secs() + 2 {
+        for waited in 0..=CLIENT_WAIT.as_secs() + 2 {
             let state = &self.leader.state;
             let serves = state.containers_of(&"web".into()).any(|it| it.is_live() && it.status.serves());
             if serves && self.leader.phase("web") == Awake {
@@ -73,7 +73,7 @@ impl Host {
             if !state.holds_clients(state.service(&"web".into()).unwrap()) {
                 return Err(state.scaling(&"web".into()).unwrap().refusal);
             }
-            self.leader.calls.insert("web".into(), "a client".to_owned());
+            self.leader.calls.insert("web".into(), client());
             self.wait(1);
         }
         panic!("the client is neither answered nor refused");
@@ -126,7 +126,7 @@ fn it_stays_awake_for_as_long_as_its_client_has_waited() {
             end(&mut host);
             host.outcome = None;
             for _ in 0..waited {
-                host.leader.calls.insert("web".into(), "a client".to_owned());
+                host.leader.calls.insert("web".into(), client());
                 host.wait(1);
             }
             host.outcome = Some(ContainerState::Running);
@@ -144,7 +144,7 @@ fn a_start_that_fails_once_is_repeated_for_the_same_client() {
     let mut host = Host::new(|_| {});
     host.fall_asleep();
     host.outcome = Some(ContainerState::Failed);
-    host.leader.calls.insert("web".into(), "a client".to_owned());
+    host.leader.calls.insert("web".into(), client());
     host.wait(3);
     host.outcome = Some(ContainerState::Running);
     assert!(host.created > 1 && matches!(host.visit(), Ok(..=4)));
