@@ -8,6 +8,7 @@
 //! ```
 
 mod failure;
+mod last_good;
 mod phases;
 mod probation;
 mod survey;
@@ -15,7 +16,7 @@ mod targets;
 
 use std::collections::BTreeMap;
 
-use warren_manager_state::{Baseline, Change, Deployment, SCHEMA_18, SCHEMA_19, ids::ServiceId};
+use warren_manager_state::{Baseline, Change, Deployment, SCHEMA_21, ids::ServiceId};
 use warren_proto::v1::{self, VerdictOutcome::NoWorse};
 
 use self::survey::Survey;
@@ -58,20 +59,30 @@ pub(super) fn plan<'a>(
         }
         return vec![SlotGroup { pace: targets::default_pace(view, &policy, &slots), slots }];
     };
+    let mut next = Deployment::clone(stored);
+    if stored.is_judged()
+        && let Some(measured) = baseline(stored)
+    {
+        next.baseline = last_good::baseline(stored, measured, view).map(Box::new);
+    }
+    if let Some(retargeted) = last_good::pass_over_failed(&next, view) {
+        plan.deployments.push(stored.move_to(retargeted, now));
+        return Vec::new();
+    }
+
     let mut survey = Survey::new(view, &policy, &slots, stored);
-    if stored.is_judged() && stored.failure().is_none() {
-        survey.doubts = doubts(stored);
+    if stored.is_judged() {
+        let doubts = doubts(stored);
+        survey.doubts = if stored.failure().is_none() { doubts } else { Doubts::default() };
+        survey.doubts.is_failing = doubts.is_failing.filter(|_| view.state.schema() >= SCHEMA_21);
     }
     let measured = stored.is_judged().then(|| failure::dead_end(stored, &survey).or_else(|| judge(stored))).flatten();
     // A difference too small for a suspicion takes the whole watch to prove. The stored verdict may be an earlier one.
     survey.doubts.is_handover_complete &= measured.as_ref().is_some_and(|verdict| verdict.outcome() == NoWorse);
-    let mut next = Deployment::clone(stored);
     if view.service.spec.stopped {
         // Without slots it would count as complete, and an unproven revision would have succeeded.
         failure::count_time(&mut next, &survey, false);
-        if next != **stored {
-            plan.deployments.push(stored.move_to(next, now));
-        }
+        plan.deployments.extend(is_worth_writing(&next, stored).then(|| stored.move_to(next, now)));
         return Vec::new();
     }
 
@@ -89,7 +100,7 @@ pub(super) fn plan<'a>(
         failure::count_time(&mut next, &survey, awaited == phases::Awaited::Progress);
     }
     if !next.is_active() {
-        probation::begin(&mut next, stored, view, &policy, insight);
+        probation::begin(&mut next, view, &policy, insight);
     }
     // The figures of a verdict change with every request, which is no reason to write.
     let gist = |it: &Deployment| it.verdict.as_ref().map(|verdict| (verdict.outcome, verdict.reason));
@@ -97,15 +108,11 @@ pub(super) fn plan<'a>(
         next.verdict.clone_from(&stored.verdict);
     }
     let groups = targets::groups(&next, &survey, &slots);
-    if next != **stored {
-        // Nor is the baseline: it goes with other writes.
-        if next.is_judged() && view.state.schema() >= SCHEMA_18 {
-            next.baseline = baseline(stored).map(Box::new).or(next.baseline);
-            if let Some(baseline) = next.baseline.as_mut().filter(|_| view.state.schema() < SCHEMA_19) {
-                baseline.rejections = None;
-            }
-        }
-        plan.deployments.push(stored.move_to(next, now));
-    }
+    plan.deployments.extend(is_worth_writing(&next, stored).then(|| stored.move_to(next, now)));
     groups
+}
+
+/// A baseline changes with every request too. It goes with other writes.
+fn is_worth_writing(next: &Deployment, stored: &Deployment) -> bool {
+    *stored != Deployment { baseline: stored.baseline.clone(), ..next.clone() }
 }

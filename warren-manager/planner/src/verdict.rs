@@ -35,13 +35,14 @@
 //! |---|---|
 //! | statistics | `cohort`, `ratio`, `significance`, `comparison` |
 //! | collecting counts | `routing`, `evidence`, `growth` |
-//! | requests | `traffic`, `latency`, `rejections`, `silence` |
-//! | other evidence | `crashes`, `callers`, `attribution`, `handover` |
+//! | requests | `traffic`, `latency`, `rejections`, `silence`, `soundness` |
+//! | other evidence | `crashes`, `callers`, `attribution`, `handover`, `company` |
 //! | results | `decision`, `probation`, `confirmation`, `wording`, `figures` |
 
 mod attribution;
 mod callers;
 mod cohort;
+mod company;
 mod comparison;
 mod confirmation;
 mod crashes;
@@ -57,6 +58,7 @@ mod rejections;
 mod routing;
 mod significance;
 mod silence;
+mod soundness;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -78,8 +80,10 @@ use warren_spec::Stack;
 
 use self::{
     cohort::DeploymentKey,
+    company::StackChanges,
     evidence::{Evidence, RequestHistory},
     routing::EvidenceByService,
+    soundness::Soundness,
 };
 
 /// The evidence on the deployments that are being judged. Cheap to clone.
@@ -102,6 +106,10 @@ pub struct Doubts {
     pub(super) first_sample_at: Option<Timestamp>,
     /// On probation: whether the service has had trouble that its revision does not explain.
     pub(super) has_other_culprit: bool,
+    /// On probation: whether it has worked for so long that a fault from now on would not be its revision's.
+    pub(super) has_started_well: bool,
+    /// Whether nearly all of the new containers' latest requests have failed; `None` if this leader has counted none.
+    pub(super) is_failing: Option<bool>,
 }
 
 impl Verdicts {
@@ -132,6 +140,10 @@ impl Verdicts {
             is_handover_complete: evidence.handover.is_complete && evidence.callers.services.is_empty(),
             first_sample_at: evidence.first_sample_at,
             has_other_culprit: evidence.probation.is_some_and(|probation| probation.has_other_culprit),
+            has_started_well: evidence.has_started_well,
+            is_failing: Some(&evidence.main_traffic().soundness)
+                .filter(|it| it.has_new_counts())
+                .map(Soundness::does_new_fail),
         });
         doubts.unwrap_or_default()
     }
@@ -257,8 +269,12 @@ impl Verdicts {
 
     /// Ends the current period, in which each node should have reported once.
     pub fn end_period(&self, state: &State) {
+        let changes = StackChanges::new(state);
         for (id, evidence) in self.lock().iter_mut() {
             evidence.refresh(state);
+            if let Some((deployment, service)) = state.deployment(id).zip(state.service(id)) {
+                evidence.company = changes.company_of(deployment, &service.stack);
+            }
             evidence.end_period();
 
             // On probation a verdict must last, so it is noted after every period.
@@ -266,6 +282,7 @@ impl Verdicts {
             let Some(service) = state.service(id) else { continue };
             let threshold_percent = service.spec.update_policy().failure_threshold_percent;
             let assessment = probation::assess(evidence, &containers(state, id, evidence), threshold_percent);
+            evidence.has_started_well |= probation::has_started_well(evidence, threshold_percent);
             evidence.probation = Some(probation.after_period(&assessment));
         }
     }

@@ -54,7 +54,7 @@ impl SampleCollector {
         loop {
             let (state, is_leader) = (states.borrow_and_update().clone(), *leads.borrow_and_update());
             let judged: Vec<_> =
-                state.undecided_deployments().filter(|deployment| is_leader && deployment.is_judged()).collect();
+                state.undecided_deployments().filter(|deployment| is_leader && deployment.is_measured()).collect();
             // Only a further deployment is worth new calls. Samples for those that have ended are ignored until then.
             if self.verdicts.follow(&state, &judged, self.store.now()) {
                 services.send_replace(self.with_callers(&state, &judged));

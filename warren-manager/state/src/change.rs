@@ -418,6 +418,13 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
+            Self::Create(new) | Self::CreateEarlier { container: new, .. } if new.starts_after => SCHEMA_21,
+            Self::PutIngress { ingress, .. } if ingress.is_paused_by_operator => SCHEMA_21,
+            Self::MoveDeployment { to, .. }
+                if to.is_failing || to.baseline.as_ref().is_some_and(|old| old.has_failed) =>
+            {
+                SCHEMA_21
+            }
             Self::Notifier(NotifierChange::Create(new)) if new.selection.omits_log_lines => SCHEMA_20,
             Self::Stack(
                 _,

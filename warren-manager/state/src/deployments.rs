@@ -24,7 +24,7 @@ use crate::{clock::Timestamp, ids::ServiceId};
 pub struct Deployment {
     /// Its service.
     pub service: ServiceId,
-    /// The last revision that was in service before it, to which a rollback returns.
+    /// The last revision that was in service before it and has not been found failing, to which a rollback returns.
     pub from: u64,
     /// The new revision. While the deployment is active, this is the service's generation.
     pub to: u64,
@@ -50,7 +50,8 @@ pub struct Deployment {
     pub is_trial: bool,
     /// The verdict when its outcome or the phase last changed.
     pub verdict: Option<v1::Verdict>,
-    /// The old containers' counts at its last write, while it is judged. Since schema 18.
+    /// The old containers' counts at its last write. Since schema 18. Since 21 they outlast it: if `to` fails, the next
+    /// deployment is compared with them too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Box<Baseline>>,
     /// The failures that operators have accepted by resuming it.
@@ -72,6 +73,9 @@ pub struct Deployment {
     /// Set while it is on probation: when that ends at the latest. Since schema 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probation_until: Option<Timestamp>,
+    /// Whether it would have ended, if its new containers did not fail nearly all requests. Since schema 21.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_failing: bool,
 }
 
 /// The furthest that a deployment has come, and a stopwatch for the time since. A container that becomes ready in place
@@ -134,7 +138,13 @@ impl Deployment {
     /// Whether its new containers are being compared with the old ones.
     #[must_use]
     pub fn is_judged(&self) -> bool {
-        self.is_on_probation() || (self.is_trial && self.is_active() && self.phase != DeploymentPhase::Waiting)
+        self.is_measured() && self.phase != DeploymentPhase::Waiting
+    }
+
+    /// Whether its old containers are measured: also while it waits for its dependencies, whose changes may break them.
+    #[must_use]
+    pub fn is_measured(&self) -> bool {
+        self.is_on_probation() || (self.is_trial && self.is_active())
     }
 
     /// Whether all old containers stay for now, and get successors of the old revision if they fail.
@@ -192,6 +202,7 @@ impl Deployment {
             verdict: self.verdict.clone(),
             message: self.message(),
             restores_revision: self.restores.unwrap_or(0),
+            is_failing: self.is_failing,
             probation_until: self.probation_until.map(Timestamp::to_proto),
         }
     }
@@ -222,6 +233,12 @@ impl State {
         // A change in place moves an active deployment on to the next revision.
         let deployment = self.deployments_of(service).find(|it| it.from < revision && revision <= it.to)?;
         (deployment.failure().is_some() || deployment.phase == DeploymentPhase::RolledBack).then_some(deployment)
+    }
+
+    /// Whether a later deployment has passed over a revision of a service, because it has failed or never proved itself.
+    pub fn is_passed_over(&self, service: &ServiceId, revision: u64) -> bool {
+        let is_deployed = self.deployment_to(service, revision).is_some();
+        is_deployed && self.deployments_of(service).any(|later| later.from < revision && revision < later.to)
     }
 
     /// A service's deployment that has not ended.

@@ -49,7 +49,7 @@ impl State {
     }
 
     /// Returns the revision to which a rollback returns by default: the one that an active deployment replaces, or else
-    /// the last that was in service with other content than the current one.
+    /// the last that was in service with other content than the current one, and that no verdict has undone.
     pub fn rollback_target<'a>(&'a self, service: &'a Service) -> Option<&'a Arc<Revision>> {
         if let Some(active) = self.active_deployment(&service.id).filter(|it| it.restores.is_none()) {
             return self.kept_revision(&service.id, active.from);
@@ -60,7 +60,12 @@ impl State {
         };
         let current = self.kept_revision(&service.id, service.generation)?;
         let spec = current.applied_to(&service.spec);
-        iter::successors(Some(current), previous).find(|it| !it.applied_to(&service.spec).is_equivalent(&spec))
+        let was_undone = |revision: &Revision| {
+            let deployment = self.deployment_to(&service.id, revision.number);
+            deployment.is_some_and(|it| it.phase == v1::DeploymentPhase::RolledBack && it.failure().is_some())
+        };
+        let mut earlier = iter::successors(Some(current), previous);
+        earlier.find(|it| !was_undone(it) && !it.applied_to(&service.spec).is_equivalent(&spec))
     }
 
     /// Checks whether a rollback would be applied.

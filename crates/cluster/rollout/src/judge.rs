@@ -94,9 +94,11 @@ pub fn failure_action(config: &v1::UpdateConfig, strategy: DeploymentStrategy) -
 /// Returns the state of a rollout whose active deployment needs an operator.
 fn halt(deployment: &v1::Deployment, now: Duration) -> Option<RolloutState> {
     let was_overdue = deployment.verdict.as_ref().is_some_and(|verdict| verdict.reason() == VerdictReason::Deadline);
+    let is_worse = deployment.verdict.as_ref().is_some_and(|verdict| verdict.outcome() == v1::VerdictOutcome::Worse);
     match deployment.phase() {
         _ if deployment.paused => Some(RolloutState::Paused),
         DeploymentPhase::AwaitingPromotion => Some(RolloutState::AwaitingPromotion),
+        _ if deployment.is_failing && is_worse => Some(RolloutState::Failed),
         // Later progress moves the deadline.
         _ => (was_overdue && unix(deployment.deadline) <= now).then_some(RolloutState::Failed),
     }

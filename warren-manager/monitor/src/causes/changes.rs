@@ -131,12 +131,10 @@ impl RecentChanges<'_> {
         deployment.is_active() && new.any(|container| container.is_starting())
     }
 
-    /// Whether a rollback would undo a deployment, and nothing else. It passes over restarts, to the release before them.
+    /// Whether a rollback would return to what a deployment has replaced. It passes over restarts and releases that have
+    /// failed, to the release before them.
     fn is_undone_by_rollback(&self, service: &Service, deployment: &Deployment) -> bool {
-        let spec_of = |number| Some(self.state.kept_revision(&service.id, number)?.applied_to(&service.spec));
-        let specs = spec_of(deployment.to).zip(spec_of(service.generation));
         deployment.restores.is_none()
-            && specs.is_some_and(|(deployed, current)| deployed.is_equivalent(&current))
             && self.state.rollback_target(service).is_some_and(|target| target.number == deployment.from)
     }
 

@@ -4,7 +4,10 @@ use warren_manager_state::{Deployment, Rollback};
 use warren_proto::v1::{self, FailureAction, VerdictOutcome, VerdictReason};
 use warren_spec::coarse;
 
-use super::survey::{Survey, SurveyedSlot};
+use super::{
+    last_good::is_rollback_futile,
+    survey::{Survey, SurveyedSlot},
+};
 
 /// Returns the verdict on a deployment with a slot that is not going to be ready, which no comparison can outweigh.
 pub(super) fn dead_end(deployment: &Deployment, survey: &Survey<'_>) -> Option<v1::Verdict> {
@@ -61,6 +64,7 @@ pub(super) fn detect(deployment: &mut Deployment, survey: &Survey<'_>, measured:
     let awaits_start = stalled_for < limit * 2 && survey.view.has_starting_container();
     if deployment.deadline.is_some() && stalled_for >= limit && !is_overdue && !awaits_start {
         let cause = deployment.obstacle.clone().or_else(|| cause(survey));
+        let cause = cause.or_else(|| deployment.is_failing.then(|| "nearly all its requests fail".to_owned()));
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
         deployment.verdict = Some(v1::Verdict {
             outcome: VerdictOutcome::Worse.into(),
@@ -95,6 +99,7 @@ pub(super) fn react(deployment: &mut Deployment, survey: &Survey<'_>, lost_blob:
     match survey.policy.on_failure {
         FailureAction::Continue | FailureAction::Unspecified => {}
         FailureAction::Pause => deployment.pause(),
+        FailureAction::Rollback if is_rollback_futile(deployment) => {}
         FailureAction::Rollback => {
             let rollback = deployment.rollback(survey.view.moment.now);
             let rejection = survey.view.state.check_rollback(&rollback).err().map(|rejection| rejection.to_string());

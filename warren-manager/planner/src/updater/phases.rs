@@ -1,7 +1,7 @@
 //! When a deployment moves from one phase to the next.
 
 use warren_manager_state::{Deployment, clock::Timestamp};
-use warren_proto::v1::{DeploymentPhase, DeploymentStrategy, Promotion, ScalingPhase};
+use warren_proto::v1::{DeploymentPhase, DeploymentStrategy, Promotion, ScalingPhase, VerdictReason};
 
 use super::{survey::Survey, targets};
 use crate::{dependencies, slots::slot::Watch};
@@ -109,10 +109,13 @@ fn watch_side_by_side(deployment: &mut Deployment, survey: &Survey<'_>) -> Await
     }
 }
 
-/// A deployment has succeeded when all new containers are stable and all old ones are gone.
+/// A deployment has succeeded when all new containers are stable and all old ones are gone, unless nearly all requests
+/// fail.
 fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
     let (moment, pace) = (survey.view.moment, targets::pace(deployment, survey));
     let is_complete = survey.is_complete(deployment);
+    let is_accepted = deployment.accepted.contains(&VerdictReason::RequestFailures);
+    deployment.is_failing = is_complete && survey.doubts.is_failing.unwrap_or(deployment.is_failing) && !is_accepted;
     let waits = survey.slots.iter().filter_map(|slot| match slot.serving? {
         // No delay follows the last slot.
         container if is_complete || slot.old > 0 => Some(pace.watch.stable_at(container, moment)),
@@ -121,6 +124,9 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
     let last_watch = end_of_last_watch(deployment, survey).filter(|_| is_complete);
     match waits.chain(last_watch).filter(|until| *until > moment.now).min() {
         Some(until) => Awaited::Time(until),
+        // An outage that hits any revision may end. Then it succeeds after all, and otherwise fails at its deadline.
+        None if deployment.is_failing && deployment.failure().is_none() => Awaited::Progress,
+        None if deployment.is_failing => Awaited::Others,
         None if is_complete => {
             deployment.note_progress();
             deployment.end(DeploymentPhase::Succeeded, moment.now);

@@ -9,24 +9,18 @@ use warren_manager_state::{
 };
 use warren_proto::v1::{self, FailureAction, ScalingPhase, VerdictOutcome, VerdictReason};
 
-use super::{Insight, failure};
+use super::{Insight, failure, last_good::is_rollback_futile};
 use crate::{Health, view::ServiceView};
 
-/// Puts a deployment that has just ended on probation, if that could lead to a rollback. `before` is its stored form.
-pub(super) fn begin(
-    ended: &mut Deployment,
-    before: &Deployment,
-    view: &ServiceView<'_>,
-    policy: &UpdatePolicy,
-    insight: Insight<'_>,
-) {
+/// Puts a deployment that has just ended on probation, if that could lead to a rollback.
+pub(super) fn begin(ended: &mut Deployment, view: &ServiceView<'_>, policy: &UpdatePolicy, insight: Insight<'_>) {
     let is_open = ended.is_trial && ended.failure().is_none() && ended.accepted.is_empty();
     if !is_open || !is_wanted(policy) || view.state.schema() < SCHEMA_20 {
         return;
     }
     let now = view.moment.now;
     let probation_until = Some(now.after(policy.probation));
-    let watched = Deployment { probation_until, baseline: before.baseline.clone(), ..ended.clone() };
+    let watched = Deployment { probation_until, ..ended.clone() };
     let Some(verdict) = (insight.judge)(&watched) else { return };
     if verdict.outcome() != VerdictOutcome::NoWorse && view.state.check_rollback(&ended.rollback(now)).is_ok() {
         *ended = Deployment { verdict: Some(verdict), ..watched };
@@ -39,7 +33,13 @@ pub(super) fn review(view: &ServiceView<'_>, policy: &UpdatePolicy, insight: Ins
     let mut ended = Deployment::clone(stored);
     ended.end_probation();
 
-    let other_cause = (insight.doubts)(stored).has_other_culprit.then(|| "its trouble has another cause".to_owned());
+    let doubts = (insight.doubts)(stored);
+    if doubts.has_started_well {
+        let message = "its first requests have succeeded".to_owned();
+        ended.verdict = Some(v1::Verdict { outcome: VerdictOutcome::NoWorse.into(), message, ..Default::default() });
+        return Some(stored.move_to(ended, now));
+    }
+    let other_cause = doubts.has_other_culprit.then(|| "its trouble has another cause".to_owned());
     if let Some(why) = disturbance(view).or(other_cause) {
         let message = format!("it can no longer be compared: {why}");
         ended.verdict =
@@ -51,8 +51,13 @@ pub(super) fn review(view: &ServiceView<'_>, policy: &UpdatePolicy, insight: Ins
     // The spec may have changed since, and so may the leader's clock.
     let until = stored.probation_until?.min(view.moment.past(stored.ended_at?).after(policy.probation));
     let is_over = now >= until || !is_wanted(policy);
+    // Too few for a test, but the only evidence that it is going to get.
+    if now >= until && doubts.is_failing == Some(true) && ended.failure().is_none() {
+        ended.verdict = Some(failure::of_container(VerdictReason::RequestFailures, "fails nearly all its requests"));
+    }
+    let is_useful = is_wanted(policy) && !is_rollback_futile(&ended);
     match ended.verdict.as_ref().map(v1::Verdict::outcome) {
-        Some(VerdictOutcome::Worse) if is_wanted(policy) && can_roll_back(view, &ended.rollback(now), insight) => {
+        Some(VerdictOutcome::Worse) if is_useful && can_roll_back(view, &ended.rollback(now), insight) => {
             Some(Change::RollBack(ended.rollback(now)))
         }
         Some(VerdictOutcome::Worse | VerdictOutcome::NoWorse) => Some(stored.move_to(ended, now)),

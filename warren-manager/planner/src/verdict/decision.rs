@@ -3,12 +3,16 @@
 //! The candidates are, in this order:
 //!
 //! 1. What needs no test of significance: OOM kills, failed containers and a hang.
-//! 2. The signals, with the most important conclusion first. If the results of the service's requests cannot be read,
+//! 2. Failures that the old containers' do not excuse, because those began with a change of the stack.
+//! 3. The signals, with the most important conclusion first. If the results of the service's requests cannot be read,
 //!    its callers' failures take the place of the first signal, unless that is worse already.
-//! 3. An incident that began with the deployment.
+//! 4. An incident that began with the deployment.
 //!
 //! The first candidate that is "worse" decides; one whose reason an operator has accepted does so only if there is no
 //! other. Without any, the first signal says whether the new containers are no worse.
+//!
+//! If the old containers had failed most of their requests, nothing but failures is compared: an error is quick, and needs
+//! neither a name nor a connection.
 
 use std::cmp::Reverse;
 
@@ -17,12 +21,13 @@ use warren_proto::v1::{self, VerdictOutcome, VerdictReason};
 
 use super::{
     cohort::ByCohort,
+    company::Company,
     comparison::Comparison,
     crashes,
     evidence::Evidence,
-    significance::{Compared, Conclusion},
+    significance::{Compared, Conclusion, MIN_SAMPLES},
     traffic::Traffic,
-    wording::{UNREADABLE_RESULTS, describe, describe_incident, inconclusive, worse},
+    wording::{UNREADABLE_RESULTS, describe, describe_failing, describe_incident, inconclusive, worse},
 };
 
 /// The comparison of one signal, and the verdict that it alone would give.
@@ -77,8 +82,11 @@ pub(super) fn decide(
     }
 
     let mut candidates = outright_failures(evidence, containers, threshold, crashes::failures);
+    candidates.extend(unexcused_failures(evidence, threshold).map(|signal| signal.verdict));
     candidates.extend(signals.into_iter().map(|signal| signal.verdict));
-    candidates.extend(evidence.attribution.incident(threshold).map(describe_incident));
+    if !evidence.had_old_cohort_failed() {
+        candidates.extend(evidence.attribution.incident(threshold).map(describe_incident));
+    }
 
     // `false` sorts first, and of equal candidates the first is taken. So an accepted reason hides no other.
     let decisive = candidates.into_iter().min_by_key(|verdict| {
@@ -86,20 +94,50 @@ pub(super) fn decide(
         let is_accepted = accepted.contains(&verdict.reason());
         (is_harmless, is_accepted)
     });
-    decisive.unwrap_or_default()
+    unless_failing(evidence, decisive.unwrap_or_default())
+}
+
+/// Returns the result of the failed requests if it is "worse" although the old containers fail as many.
+pub(super) fn unexcused_failures(evidence: &Evidence, threshold: f64) -> Option<SignalVerdict> {
+    let traffic = evidence.main_traffic();
+    if evidence.company == Company::AtRest
+        && let Some(compared) = traffic.soundness.compare_with_before(threshold)
+        && compared.conclusion == Conclusion::Worse
+    {
+        let mut signal = SignalVerdict::new(compared, VerdictReason::RequestFailures, "requests", "failed");
+        signal.verdict.message = signal.verdict.message.replace(", before ", ", and before its stack changed ");
+        return Some(signal);
+    }
+
+    // Only old containers that have worked before can show that this is an outage.
+    let ByCohort { old, new } = traffic.failures.totals();
+    let is_proven = traffic.soundness.does_new_fail() && new.failures >= MIN_SAMPLES;
+    (is_proven && evidence.had_old_cohort_failed()).then(|| SignalVerdict {
+        compared: Compared { conclusion: Conclusion::Worse, new, old },
+        verdict: worse(VerdictReason::RequestFailures, describe_failing(new)),
+    })
+}
+
+/// Keeps containers that fail nearly all requests from being called no worse.
+pub(super) fn unless_failing(evidence: &Evidence, verdict: v1::Verdict) -> v1::Verdict {
+    let is_failing = evidence.main_traffic().soundness.does_new_fail();
+    if is_failing && verdict.outcome() == VerdictOutcome::NoWorse { inconclusive(verdict.message) } else { verdict }
 }
 
 /// Compares all signals. Of those with equal conclusions, users are shown the one that comes first here.
 fn compare_signals(evidence: &Evidence, threshold: f64) -> Vec<SignalVerdict> {
     let Evidence { forwarded, served, dns_queries, connects, .. } = evidence;
-    let mut signals = vec![
-        SignalVerdict::failed_requests(forwarded, threshold),
-        SignalVerdict::failed_requests(served, threshold),
+    let mut signals =
+        vec![SignalVerdict::failed_requests(forwarded, threshold), SignalVerdict::failed_requests(served, threshold)];
+    if evidence.had_old_cohort_failed() {
+        return signals;
+    }
+    signals.extend([
         SignalVerdict::failed(dns_queries, threshold, VerdictReason::DnsFailures, "DNS queries"),
         SignalVerdict::failed(connects, threshold, VerdictReason::ConnectFailures, "connections"),
         SignalVerdict::slow_requests(forwarded, threshold),
         SignalVerdict::slow_requests(served, threshold),
-    ];
+    ]);
     for traffic in [forwarded, served] {
         signals.extend(traffic.rejections.conclude(threshold).map(SignalVerdict::rejected_requests));
     }

@@ -17,6 +17,7 @@ use super::{
     attribution::Attribution,
     callers::Callers,
     cohort::{ByCohort, Cohort, DeploymentKey},
+    company::Company,
     comparison::Comparison,
     confirmation::Probation,
     handover::Handover,
@@ -45,6 +46,9 @@ pub(super) struct Evidence {
     pub(super) connects: Comparison,
     /// Set once the deployment is on probation.
     pub(super) probation: Option<Probation>,
+    /// On probation: whether the new containers have had a good start. It is never reset.
+    pub(super) has_started_well: bool,
+    pub(super) company: Company,
     pub(super) history: Option<RequestHistory>,
     /// When a new container's node has first sent a sample of it.
     pub(super) first_sample_at: Option<Timestamp>,
@@ -62,6 +66,8 @@ pub(super) struct Evidence {
     suspended_until: Option<Timestamp>,
     /// The baseline of the previous leader, until the comparisons inherit it.
     stored_baseline: Option<Baseline>,
+    /// Whether the inherited baseline is that of containers that had failed.
+    has_inherited_failure: bool,
     readings: BTreeMap<ContainerId, ContainerReading>,
 }
 
@@ -109,6 +115,8 @@ impl Evidence {
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
             probation: None,
+            has_started_well: false,
+            company: Company::None,
             history: None,
             first_sample_at: None,
             since: now,
@@ -118,6 +126,7 @@ impl Evidence {
             old_backlog: 0,
             suspended_until: None,
             stored_baseline: None,
+            has_inherited_failure: false,
             readings: BTreeMap::new(),
         }
     }
@@ -136,6 +145,7 @@ impl Evidence {
             dns_queries: self.dns_queries.baseline().map(Into::into),
             connects: self.connects.baseline().map(Into::into),
             rejections: self.served.rejections.shares.baseline().map(Into::into),
+            has_failed: self.had_old_cohort_failed(),
         };
         match self.stored_baseline {
             // A new leader that has counted nothing yet must not overwrite what its predecessor has stored.
@@ -151,12 +161,18 @@ impl Evidence {
             return;
         }
         self.stored_baseline = None;
+        self.has_inherited_failure = baseline.has_failed;
         self.forwarded.inherit(baseline.forwarded);
         self.served.inherit(baseline.served);
         self.served.rejections.shares.inherit(baseline.rejections);
         self.dns_queries.inherit(baseline.dns_queries);
         self.connects.inherit(baseline.connects);
         self.unreadable_responses.old = self.unreadable_responses.old.saturating_add(baseline.unreadable_responses);
+    }
+
+    /// Whether most requests to the old containers had failed when the deployment began. They are no yardstick then.
+    pub(super) fn had_old_cohort_failed(&self) -> bool {
+        self.has_inherited_failure || self.main_traffic().soundness.had_old_failed()
     }
 
     fn does_old_cohort_serve(&self) -> bool {
@@ -205,6 +221,10 @@ impl Evidence {
         }
         self.forwarded.end_period();
         self.served.end_period();
+        if self.company == Company::Changing {
+            self.forwarded.soundness.excuse();
+            self.served.soundness.excuse();
+        }
         self.callers.end_period();
         self.dns_queries.end_period();
         self.connects.end_period();

@@ -7,6 +7,7 @@
 //! - Only the service's own requests and containers count: no callers, incidents, DNS queries or connections.
 //! - A verdict of "worse" must last; see `confirmation`.
 //! - The probation ends when anything else could explain failures; see [`has_other_culprit`].
+//! - It also ends after a good start; see [`has_started_well`].
 
 use warren_manager_state::{Container, State, clock::Timestamp, ids::ServiceId};
 use warren_measurements::{Complaint, limits::SEVERAL};
@@ -17,7 +18,7 @@ use super::{
     attribution::{MAX_ONSET_DELAY, timestamp},
     confirmation::{Assessment, SignalCounts},
     crashes,
-    decision::{SignalVerdict, decisive, outright_failures, share_of_percent},
+    decision::{SignalVerdict, decisive, outright_failures, share_of_percent, unexcused_failures, unless_failing},
     evidence::Evidence,
     wording::{UNREADABLE_RESULTS, inconclusive},
 };
@@ -32,22 +33,39 @@ pub(super) fn assess(evidence: &Evidence, containers: &[&Container], threshold_p
     }
 
     let Evidence { forwarded, served, .. } = evidence;
-    let mut signals = vec![
-        SignalVerdict::failed_requests(forwarded, threshold),
-        SignalVerdict::failed_requests(served, threshold),
-        SignalVerdict::slow_requests(forwarded, threshold),
-        SignalVerdict::slow_requests(served, threshold),
-    ];
-    for traffic in [forwarded, served] {
-        signals.extend(traffic.rejections.conclude_on_probation(threshold).map(SignalVerdict::rejected_requests));
+    let mut signals =
+        vec![SignalVerdict::failed_requests(forwarded, threshold), SignalVerdict::failed_requests(served, threshold)];
+    if !evidence.had_old_cohort_failed() {
+        signals.extend([forwarded, served].map(|traffic| SignalVerdict::slow_requests(traffic, threshold)));
+        for traffic in [forwarded, served] {
+            signals.extend(traffic.rejections.conclude_on_probation(threshold).map(SignalVerdict::rejected_requests));
+        }
     }
+    signals.extend(unexcused_failures(evidence, threshold));
     let signal = decisive(&signals);
     let SignalVerdict { compared, mut verdict } = signals.swap_remove(signal);
     // A few readable requests can show a fault, but cannot vouch for all the others.
     if verdict.outcome() != VerdictOutcome::Worse && evidence.are_results_unreadable() {
         verdict = inconclusive(UNREADABLE_RESULTS.to_owned());
     }
-    Assessment { verdict, counts: Some(SignalCounts { signal, new: compared.new }) }
+    Assessment { verdict: unless_failing(evidence, verdict), counts: Some(SignalCounts { signal, new: compared.new }) }
+}
+
+/// Whether the new containers have served well for a while. What fails from then on more likely has another cause, and a
+/// rollback would take a working release away from the data that it has written.
+pub(super) fn has_started_well(evidence: &Evidence, threshold_percent: u32) -> bool {
+    /// A release that fails half of its requests has such a start once in 1,024 tries.
+    const REQUESTS: f64 = 10.0;
+    /// As long as [`MAX_ONSET_DELAY`], within which trouble is put down to a change.
+    const PERIODS: u32 = 30;
+
+    let traffic = evidence.main_traffic();
+    let new = traffic.failures.totals().new;
+    traffic.soundness.periods_in_use() >= PERIODS
+        && new.count >= REQUESTS
+        && new.share() <= share_of_percent(threshold_percent)
+        && !traffic.is_suspect()
+        && !evidence.are_results_unreadable()
 }
 
 /// Whether a service's complaint is due to something else than its revision.

@@ -288,11 +288,11 @@ fn a_shared_outage_is_not_blamed_on_the_new_containers() {
     // In total, 90 % of the new containers' requests fail, and 10 % of the old ones'.
     let mut simulation = Simulation::new(REQUESTS, GOOD);
     simulation.run(10, (900, 0), GOOD);
-    assert_eq!(simulation.run(10, DOWN, (900, 900)), NoWorse);
+    assert_eq!(simulation.run(10, DOWN, (900, 900)), Inconclusive);
 
     let mut simulation = Simulation::new(REQUESTS, (1_000_000, 0));
     simulation.run(3, DOWN, IDLE);
-    assert_eq!(simulation.run(60, IDLE, DOWN), NoWorse, "it began before the switch");
+    assert_eq!(simulation.run(60, IDLE, DOWN), Inconclusive, "it began before the switch");
 
     let mut simulation = Simulation::new(REQUESTS, (1_000_000, 0));
     for _ in 0..100 {
@@ -301,6 +301,48 @@ fn a_shared_outage_is_not_blamed_on_the_new_containers() {
 
     let mut simulation = Simulation::new(CONNECTS, GOOD);
     assert_ne!(simulation.run(2, GOOD, DOWN).max(simulation.run(10, DOWN, DOWN)), Worse, "one node reports it first");
+}
+
+#[test]
+fn failures_that_began_with_a_change_of_the_stack_excuse_nothing_once_that_is_over() {
+    let after_change = |company, new| {
+        let mut simulation = Simulation::new(REQUESTS, (1000, 0));
+        simulation.evidence.company = company::Company::Changing;
+        assert_ne!(simulation.run(10, (100, 50), (100, 50)), Worse);
+        simulation.evidence.company = company;
+        (simulation.run(10, new, new), simulation)
+    };
+    assert_eq!(after_change(company::Company::AtRest, GOOD).0, NoWorse);
+    assert_eq!(after_change(company::Company::None, (100, 50)).0, NoWorse);
+    let (_, simulation) = after_change(company::Company::AtRest, (100, 50));
+    simulation
+        .assert_worse(VerdictReason::RequestFailures, "50 % of 1000 requests failed, and before its stack changed 0 %");
+}
+
+#[test]
+fn a_few_failures_are_forgotten_only_if_all_were_in_the_warm_up() {
+    for (pause, is_failing) in [(1, false), (10, true)] {
+        let mut simulation = Simulation::new(REQUESTS, GOOD);
+        for _ in 0..3 {
+            simulation.run(1, IDLE, (1, 1));
+            simulation.run(pause, IDLE, IDLE);
+        }
+        assert!(simulation.evidence.forwarded.soundness.does_new_fail());
+        simulation.run(600, IDLE, IDLE);
+        assert_eq!(simulation.evidence.forwarded.soundness.does_new_fail(), is_failing, "{pause}");
+    }
+}
+
+#[test]
+fn old_containers_that_have_failed_are_no_yardstick() {
+    let mut simulation = Simulation::new(REQUESTS, DOWN);
+    simulation.millis[NEW] = 500.0;
+    assert_eq!(simulation.run(60, IDLE, GOOD), NoWorse);
+
+    let mut simulation = Simulation::new(REQUESTS, DOWN);
+    simulation.run(1, IDLE, DOWN);
+    let message = "100 % of 100 requests failed, and the revision before had failed too";
+    simulation.assert_worse(VerdictReason::RequestFailures, message);
 }
 
 #[test]

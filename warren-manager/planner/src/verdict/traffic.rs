@@ -1,9 +1,10 @@
 //! Compares the requests that old and new containers receive.
 //!
 //! A deployment has two instances of [`Traffic`]: the requests that the ingresses have forwarded, and those that the
-//! kernels have seen the containers serve. Each sample of either feeds four questions:
+//! kernels have seen the containers serve. Each sample of either feeds five questions:
 //!
 //! - Do more requests fail? That is a [`Comparison`].
+//! - Does each cohort work at all? See [`Soundness`].
 //! - Are more requests rejected? See [`Rejections`].
 //! - Are more requests slow? See [`Latency`].
 //! - Are requests answered at all? The new cohort *hangs* if its [`Silence`] is long, while the old cohort is not
@@ -27,6 +28,7 @@ use super::{
     rejections::Rejections,
     significance::MIN_SAMPLES,
     silence::Silence,
+    soundness::Soundness,
 };
 
 /// The time from a new container's first request in which its latency is ignored: caches and pools are still empty.
@@ -45,6 +47,7 @@ const PROMPT_SECONDS: f64 = 10.0;
 #[derive(Debug)]
 pub(super) struct Traffic {
     pub(super) failures: Comparison,
+    pub(super) soundness: Soundness,
     pub(super) rejections: Rejections,
     pub(super) latency: Latency,
     /// The times of all responses, including those of a warm-up.
@@ -107,6 +110,7 @@ impl Traffic {
     pub(super) fn new(fall: Fall) -> Self {
         Self {
             failures: Comparison::incoming(),
+            soundness: Soundness::default(),
             rejections: Rejections::new(),
             latency: Latency::new(),
             times: ByCohort::default(),
@@ -137,6 +141,7 @@ impl Traffic {
         let added = self.replace_reading(source, sample);
 
         added.failures.add_to(&mut self.failures, cohort);
+        self.soundness.add(cohort, added.failures);
         if let Some(rejections) = added.rejections {
             self.rejections.add(cohort, rejections);
         }
@@ -208,6 +213,7 @@ impl Traffic {
 
     pub(super) fn end_period(&mut self) {
         self.failures.end_period();
+        self.soundness.end_period();
         self.rejections.end_period();
         self.latency.slow.end_period();
         self.silences.old.end_period();
@@ -242,6 +248,9 @@ impl Traffic {
 
     /// Whether the new containers look broken, proven or not.
     pub(super) fn is_suspect(&self) -> bool {
+        if self.soundness.had_old_failed() {
+            return self.soundness.does_new_fail() || self.is_unusually_silent();
+        }
         self.failures.differs_markedly()
             || self.rejections.shares.differs_markedly()
             || self.looks_slow()

@@ -33,6 +33,11 @@ pub(super) fn describe(compared: Compared, reason: VerdictReason, operations: &s
     }
 }
 
+/// Describes the requests of new containers that fail like the old ones.
+pub(super) fn describe_failing(new: Ratio) -> String {
+    format!("{} % of {} requests failed, and the revision before had failed too", percent(new), new.count)
+}
+
 /// Returns the verdict that an incident gives. It names no caller, because that may be of another stack.
 pub(super) fn describe_incident(incident: &RelatedComplaint) -> v1::Verdict {
     let RelatedComplaint { relation, complaint } = incident;

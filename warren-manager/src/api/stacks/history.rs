@@ -24,13 +24,17 @@ pub(super) fn target(state: &State, stack: &Stack, wanted: u64) -> Result<u64, E
     }
 }
 
-/// Returns the revision before the latest, skipping those whose own deployments or jobs never finished.
+/// Returns the revision before the latest, skipping those whose own deployments or jobs never finished, or have failed
+/// since.
 fn last_in_service(state: &State, stack: &Stack) -> Result<u64, Error> {
     let revisions = state.stack_revisions(stack);
     let has_changed = |(name, generation): &(&String, &u64)| {
         state.service_named(stack, name).is_none_or(|service| service.generation != **generation)
     };
     for (i, revision) in revisions.iter().enumerate().rev().skip(1) {
+        if i > 0 && revision.changes.iter().any(|(_, _, object)| has_failed_since(state, object.as_ref())) {
+            continue;
+        }
         let Some((name, _)) = revision.unfinished.iter().find(has_changed) else { return Ok(revision.number) };
         // Skipping an apply that has only inherited a failure would undo unrelated changes.
         let is_skipped = revisions[..i].last().is_some_and(|previous| {
@@ -45,6 +49,11 @@ fn last_in_service(state: &State, stack: &Stack) -> Result<u64, Error> {
         }
     }
     Err(Error::Precondition(format!("stack {stack} has no earlier revision")))
+}
+
+/// Whether an object is a version of a service whose successor was deployed as if it had not been.
+fn has_failed_since(state: &State, object: Option<&RecordedObject>) -> bool {
+    matches!(object, Some(RecordedObject::Service(service)) if state.is_passed_over(&service.id, service.generation))
 }
 
 /// Returns the number of the revision that the stack's latest rollback has restored.

@@ -19,6 +19,10 @@ pub struct Baseline {
     /// Requests, with the rejected ones as their failures. Since schema 19.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejections: Option<Attempts>,
+    /// Whether most requests to the old containers had failed when the deployment began. It is stored only if nothing else
+    /// shows that their revision has worked. Since schema 21.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
 }
 
 /// The requests to the old containers.

@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use warren_proto::v1::{DeploymentPhase, DeploymentStrategy, ScalingPhase};
 
-use super::{Deployment, DeploymentProgress, Trigger};
-use crate::{Container, Desired, Mode, SCHEMA_17, Service, State, ids::ServiceId};
+use super::{Baseline, Deployment, DeploymentProgress, Trigger};
+use crate::{Container, Desired, Mode, SCHEMA_17, SCHEMA_21, Service, State, ids::ServiceId};
 
 impl State {
     /// Ends the active deployment of a service that has a new revision, and opens another if there are containers to
@@ -60,6 +60,11 @@ impl State {
             deployment.verdict = Some(verdict.clone());
             deployment.end(DeploymentPhase::RolledBack, self.at);
         }
+        self.put_ended(deployment);
+    }
+
+    fn put_ended(&mut self, mut deployment: Deployment) {
+        deployment.baseline.take_if(|_| self.schema() < SCHEMA_21);
         self.put_deployment(deployment);
     }
 
@@ -102,7 +107,7 @@ impl State {
             weight: (strategy != DeploymentStrategy::Rolling).then_some(0),
             promoted_at: None,
             is_trial,
-            baseline: None,
+            baseline: if is_trial { self.kept_baseline(&service.id, from) } else { None },
             verdict: None,
             accepted: Vec::new(),
             obstacle: None,
@@ -113,7 +118,14 @@ impl State {
             started_at: self.at,
             ended_at: None,
             probation_until: None,
+            is_failing: false,
         }
+    }
+
+    /// Returns the counts of a revision that an earlier deployment has kept. Its containers may be gone.
+    fn kept_baseline(&self, service: &ServiceId, revision: u64) -> Option<Box<Baseline>> {
+        let earlier = self.deployments_of(service).filter(|it| it.from == revision && self.schema() >= SCHEMA_21);
+        earlier.rev().find_map(|it| it.baseline.clone())
     }
 
     /// Ends a deployment because of the later revision `by`. Returns the revision that is in service.
@@ -139,7 +151,7 @@ impl State {
         } else {
             active.end(DeploymentPhase::Superseded, self.at);
         }
-        self.put_deployment(active);
+        self.put_ended(active);
         in_service
     }
 

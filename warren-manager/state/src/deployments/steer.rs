@@ -98,13 +98,13 @@ impl Deployment {
     pub fn end(&mut self, phase: DeploymentPhase, at: Timestamp) {
         self.enter(phase, at);
         (self.ended_at, self.paused, self.weight, self.obstacle) = (Some(at), false, None, None);
-        self.baseline = None;
+        self.is_failing = false;
         self.reset_stopwatch();
     }
 
     /// Stops judging it.
     pub fn end_probation(&mut self) {
-        (self.probation_until, self.baseline) = (None, None);
+        self.probation_until = None;
     }
 
     /// Starts the progress deadline anew, and forgets that it has passed.

@@ -13,6 +13,7 @@ impl Deployment {
         match &self.obstacle {
             Some(obstacle) if self.paused && !failure.contains(obstacle) => format!("{status}: {failure}; {obstacle}"),
             _ if self.paused || self.phase == DeploymentPhase::RolledBack => format!("{status}: {failure}"),
+            _ if self.is_failing => format!("failed, and stays: {failure}"),
             _ if failure.contains(&status) => failure.clone(),
             _ => format!("{status}, but {failure}"),
         }
@@ -33,6 +34,7 @@ impl Deployment {
             (DeploymentPhase::AwaitingPromotion, _) => format!("awaiting promotion of {subject}"),
             (DeploymentPhase::Switched, _) => "switched to the new containers, and keeping the old ones".to_owned(),
             (DeploymentPhase::Rolling, Some(restored)) => format!("rolling back to {restored}"),
+            (DeploymentPhase::Rolling, None) if self.is_failing => "nearly all its requests fail".to_owned(),
             (DeploymentPhase::Rolling, None) => "replacing the old containers".to_owned(),
             (DeploymentPhase::Succeeded, Some(restored)) => format!("restored {restored}"),
             (DeploymentPhase::Succeeded, None) => "succeeded".to_owned(),

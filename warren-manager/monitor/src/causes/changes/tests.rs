@@ -96,10 +96,10 @@ fn a_scaling_is_offered_for_undo_after_a_restart_but_not_after_another() {
 }
 
 #[test]
-fn a_deployment_is_offered_for_undo_after_a_restart_but_not_after_another_change() {
+fn a_deployment_is_offered_for_undo_after_a_restart_or_a_fix_that_has_not_helped() {
     let told = |later| told_despite(1, [release(2, "db:2")], Some(release(3, later)));
     assert_eq!(told("db:2"), ["db was updated to revision 2 by ada", "warren service rollback db"]);
-    assert_eq!(told("db:3"), ["db was updated to revision 2 by ada"]);
+    assert_eq!(told("db:3"), ["db was updated to revision 2 by ada", "warren service rollback db"]);
 }
 
 #[test]

@@ -174,7 +174,7 @@ fn a_new_leader_watches_a_service_with_clients_before_its_deployment_succeeds() 
         assert_eq!(rig.reach(Succeeded), watch, "{unreadable_responses} {silence:?}");
         rig.verdict = VerdictOutcome::NoWorse;
         rig.tick();
-        assert_eq!(rig.deployment().baseline, None, "after its probation");
+        assert_eq!(rig.deployment().baseline.as_ref().map(|it| it.unreadable_responses), Some(unreadable_responses));
     }
 }
 

@@ -6,6 +6,7 @@
 //! - They answer nothing, or keep twice as many requests waiting as the old ones.
 //! - Their failed, rejected or slow requests, or their callers', are markedly above the old share; see `ratio`.
 //! - Their failed DNS queries or connections are grossly above it.
+//! - Their stack has changed with them, and their failed requests are markedly above the share before that.
 //! - The clients of the old containers have not arrived.
 //! - An incident may have begun with them.
 //!
@@ -19,6 +20,7 @@ use super::Evidence;
 use crate::verdict::{
     attribution::{OwnSymptoms, RelatedComplaint, RolloutState},
     cohort::Cohort,
+    company::Company,
     significance::MIN_SAMPLES,
 };
 
@@ -90,7 +92,9 @@ impl Evidence {
 
     /// Whether requests to the new containers fail, are rejected, are slow or pile up.
     fn do_requests_look_broken(&self) -> bool {
-        self.forwarded.is_suspect() || self.served.is_suspect() || self.has_backlog()
+        let has_changed_for_worse =
+            self.company != Company::None && self.main_traffic().soundness.differs_from_before();
+        self.forwarded.is_suspect() || self.served.is_suspect() || self.has_backlog() || has_changed_for_worse
     }
 
     /// Whether requests pile up at a new container. If only some hang, no other signal counts them for a while.
