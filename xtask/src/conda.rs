@@ -44,6 +44,12 @@ pub(crate) const GITEA: CondaPackage = CondaPackage {
     sha256: "cc3c56f4561c7ca362adb860708c3b686ff3ecaa31d70242cd59a77dd6c820ec",
 };
 
+/// The version from which a test updates to [`GITEA`].
+pub(crate) const EARLIER_GITEA: CondaPackage = CondaPackage {
+    build: "linux-64/gitea-1.25.4-hc050d84_0",
+    sha256: "dadb3e1ce18e642862ec26506ea008a87588ded05932cd6aa085d442c6994d57",
+};
+
 pub(crate) const ACTIONLINT: CondaPackage = CondaPackage {
     build: "linux-64/actionlint-1.7.12-h8bc977c_0",
     sha256: "1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209",

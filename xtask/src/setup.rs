@@ -198,7 +198,7 @@ pub(crate) fn tools(purpose: Purpose) -> Result<()> {
         install_missing(&[("docker", "docker-cli")])?;
         [GRPCIO, JSONNET].iter().try_for_each(unpack)?;
         install_helm()?;
-        for package in [conda::COMPOSE, conda::RCLONE, conda::RESTIC] {
+        for package in [conda::COMPOSE, conda::EARLIER_GITEA, conda::RCLONE, conda::RESTIC] {
             package.program()?;
         }
         install_kubernetes_validate()?;

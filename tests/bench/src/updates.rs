@@ -2,6 +2,8 @@
 //! exits immediately on SIGTERM. Warren runs on two nodes and is measured by every path to a service; Docker
 //! Swarm and docker-compose by a published host port, the only path that they have without the kernel's IPVS.
 
+mod one_replica;
+
 use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
 use warren_tests::{
@@ -19,7 +21,7 @@ pub(crate) const SECTION: Section = Section {
     name: "updates",
     measure,
     programs: &["containerd", "dockerd", "docker-compose"],
-    keys: &["updates"],
+    keys: &["updates", one_replica::KEY],
     headline: Some("requests lost in updates, scaling and drains"),
 };
 
@@ -79,6 +81,7 @@ fn measure() -> Report {
     if only.is_none() {
         tables.push(tabulate("another environment, through a published port", &docker()));
     }
+    tables.push(one_replica::measure());
     Report::new(tables).with_headline(format!("0 of {}", count(sent as f64)), String::new())
 }
 

@@ -78,3 +78,16 @@ fn a_tenfold_load_is_followed_up_and_down_without_oscillation() {
         assert!(outcome.failed.is_empty(), "{outcome:?}");
     }
 }
+
+#[test]
+fn a_worker_that_finishes_its_job_does_not_hold_up_the_next_replica() {
+    let world = World::with_warren("scale-lingering");
+    world.create("worker", 2, &["--stop-timeout", "10m"], "trap '' TERM; sleep 6000");
+    let _ = world.warren_line("service scale worker 1").succeeded();
+    until("one is stopping", || {
+        world.containers("worker").iter().any(|it| it["desiredState"] == "CONTAINER_STATE_REMOVED").then_some(())
+    });
+
+    let _ = world.warren_line("service scale worker 2").succeeded();
+    until("two run beside it", || (world.tasks().len() == 3).then_some(()));
+}

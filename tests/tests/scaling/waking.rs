@@ -234,3 +234,22 @@ volumes:
     each(&|number| visit(&site, number, "two"));
     assert!(!site.world.warren_line("problems").stdout.contains("/web"));
 }
+
+#[test]
+fn a_client_that_has_waited_for_a_leader_is_answered() {
+    let mut world = World::with_warren("wake-leaderless");
+    let port = create_sleeper(&world, "web", &[], HTTPD);
+    wait_asleep(&world, "web");
+    world.manager.take().expect("it runs").kill();
+
+    let client = thread::spawn(move || get(&format!("http://127.0.0.1:{port}/")));
+    // Its next SYN must come later than the service would be idle.
+    until("the client has backed off", || {
+        let socket = run("ss", &["-Htnio", "state", "syn-sent", "dport", &port.to_string()]).succeeded();
+        let timer = socket.split("timer:(on,").nth(1)?.split_once("sec")?.0.parse::<f64>().ok()?;
+        (timer > 13.0).then_some(())
+    });
+    world.start_manager();
+    assert_eq!(client.join().expect("no panic"), "hello\n");
+    assert_eq!(events(&world, "service.woke", "web").len(), 1);
+}

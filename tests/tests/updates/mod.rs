@@ -2,6 +2,7 @@
 
 mod deployments;
 mod draining;
+mod one_replica;
 mod rollbacks;
 mod service_update;
 mod slow_starts;

@@ -6,6 +6,7 @@ mod shutdown;
 mod spread;
 mod starts;
 mod strategies;
+mod successors;
 mod updates;
 
 use std::{collections::BTreeMap, time::Duration};
