@@ -81,12 +81,31 @@ impl Requests {
     /// 9112, 9.3.1).
     #[must_use]
     pub fn start(target: &Target, keep_alive: bool, clients: usize, pause: Duration) -> Self {
+        Self::start_waiting(target, keep_alive, clients, pause, MAX_WAIT)
+    }
+
+    /// Like [`Self::start`], with another timeout for a connection or a response.
+    #[must_use]
+    pub fn start_waiting(
+        target: &Target,
+        keep_alive: bool,
+        clients: usize,
+        pause: Duration,
+        max_wait: Duration,
+    ) -> Self {
         let (end, counts) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Counts::default())));
         let client = |number| {
             let (end, counts, target) = (Arc::clone(&end), Arc::clone(&counts), target.clone());
             std::thread::spawn(move || {
-                let mut client =
-                    Client { target, keep_alive, kept: None, known: Vec::new(), known_at: None, turn: number };
+                let mut client = Client {
+                    target,
+                    keep_alive,
+                    max_wait,
+                    kept: None,
+                    known: Vec::new(),
+                    known_at: None,
+                    turn: number,
+                };
                 while !end.load(Ordering::Relaxed) {
                     let answer = client.ask();
                     let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -157,6 +176,7 @@ impl Drop for Requests {
 struct Client {
     target: Target,
     keep_alive: bool,
+    max_wait: Duration,
     kept: Option<BufReader<TcpStream>>,
     known: Vec<SocketAddr>,
     known_at: Option<Instant>,
@@ -187,8 +207,9 @@ impl Client {
             }
         }
         let address = self.address()?;
-        let stream = TcpStream::connect_timeout(&address, MAX_WAIT).map_err(|error| format!("connecting: {error}"))?;
-        stream.set_read_timeout(Some(MAX_WAIT)).map_err(|error| error.to_string())?;
+        let stream =
+            TcpStream::connect_timeout(&address, self.max_wait).map_err(|error| format!("connecting: {error}"))?;
+        stream.set_read_timeout(Some(self.max_wait)).map_err(|error| error.to_string())?;
         let mut stream = BufReader::new(stream);
         let answer = exchange(&mut stream, self.keep_alive).map_err(|(Lost::Closed(why) | Lost::Midway(why))| why)?;
         self.kept = self.keep_alive.then_some(stream);

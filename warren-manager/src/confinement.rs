@@ -129,7 +129,9 @@ impl<'a> Review<'a> {
             Change::RebalanceService { id, .. } | Change::Job(id, _) => self.owns::<Service>(id),
             Change::Scale(step) => self.owns::<Service>(&step.service),
             Change::MoveDeployment { to, .. } => self.owns::<Service>(&to.service),
-            Change::Remove { id } => state.container(id).map_or(Ok(()), |it| check_stack(self.grant, it.stack())),
+            Change::Drain { id } | Change::Remove { id } => {
+                state.container(id).map_or(Ok(()), |it| check_stack(self.grant, it.stack()))
+            }
 
             Change::PutSecret { secret, .. } => self.value(&secret.stack, secret.kind, &secret.name),
             Change::DeleteSecret { id } | Change::Stack(_, StackChange::Retire(id)) => self.delete_value(id),
@@ -196,7 +198,6 @@ impl<'a> Review<'a> {
             | Change::During(..)
             | Change::Assign { .. }
             | Change::Refuse { .. }
-            | Change::Drain { .. }
             | Change::RemoveUnready { .. }
             | Change::Observe { .. }
             | Change::DeleteContainer { .. } => Err(Denial::needs_admin("change the cluster")),

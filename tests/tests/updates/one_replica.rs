@@ -110,7 +110,7 @@ impl<'a> Shop<'a> {
 /// Starts clients that send about 20 requests a second to a port of this machine.
 fn visitors(port: u16) -> Requests {
     let address = Target::Address(SocketAddr::from(([127, 0, 0, 1], port)));
-    Requests::start(&address, false, 2, Duration::from_millis(100))
+    Requests::start_waiting(&address, false, 2, Duration::from_millis(100), Duration::from_secs(90))
 }
 
 /// Waits until visitors have had so many more answers.

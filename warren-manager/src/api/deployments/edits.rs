@@ -82,7 +82,7 @@ pub(super) async fn restart_containers(
     let newest = convert::newest(&service, &state);
     let is_newest = |it: &Container| newest.get(&(it.slot, &it.pinned)).is_some_and(|newest| newest.id == it.id);
     let chosen = current.filter(|container| if container.is_live() { !only_ended } else { is_newest(container) });
-    let changes: Vec<_> = chosen.map(|container| Change::Remove { id: container.id.clone() }).collect();
+    let changes: Vec<_> = chosen.map(|container| stop(container)).collect();
     if !changes.is_empty() {
         store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
     }
@@ -92,6 +92,12 @@ pub(super) async fn restart_containers(
         store.transact_each(step.into_iter().map(Change::Scale).collect()).await?;
     }
     Ok(())
+}
+
+/// A container that serves is drained, so that its clients wait before it gets its signal.
+fn stop(container: &Container) -> Change {
+    let id = container.id.clone();
+    if container.status.serves() { Change::Drain { id } } else { Change::Remove { id } }
 }
 
 fn check_has_replicas(known: &Service) -> Result<(), Error> {
