@@ -7,7 +7,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, ThreadId},
@@ -194,8 +194,8 @@ pub(crate) struct Endpoint {
     /// Held while a request is added, so that two cannot both be the last one below a limit.
     counting: Mutex<()>,
     tally: Arc<Tally>,
-    /// When it got the first client that had waited for it.
-    rush_began: OnceLock<Instant>,
+    /// When it last got a client that had waited.
+    rush_began: Mutex<Option<Instant>>,
 }
 
 /// Counts a request in progress until dropped.
@@ -247,7 +247,7 @@ impl Endpoint {
             requests: Load::default(),
             counting: Mutex::default(),
             tally,
-            rush_began: OnceLock::new(),
+            rush_began: Mutex::default(),
         }
     }
 
@@ -328,14 +328,14 @@ impl Endpoint {
         }
     }
 
-    /// Notes that clients have waited for it.
+    /// Notes that it gets a client that has waited, for it or for the end of a pause.
     pub(crate) fn expect_rush(&self) {
-        self.rush_began.get_or_init(Instant::now);
+        *lock(&self.rush_began) = Some(Instant::now());
     }
 
     /// Opens a connection. A failure is noted.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let left_of_rush = self.rush_began.get().map(|began| CONNECT_IN_RUSH.saturating_sub(began.elapsed()));
+        let left_of_rush = lock(&self.rush_began).map(|began| CONNECT_IN_RUSH.saturating_sub(began.elapsed()));
         let limit = left_of_rush.unwrap_or_default().max(CONNECT);
         let connected = timeout(limit, TcpStream::connect(self.address)).await.unwrap_or_else(|late| Err(late.into()));
         let stream = connected.inspect_err(|_| self.failed())?;

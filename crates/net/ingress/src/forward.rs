@@ -609,7 +609,7 @@ async fn reserve<'a>(
     loop {
         let picked = route.pick(first, &[], affinity);
         if picked.is_some() || !route.has_endpoint() || Instant::now() >= end {
-            return picked;
+            return picked.inspect(|(_, endpoint, _)| endpoint.expect_rush());
         }
         tokio::time::sleep(waiting::jitter()).await;
     }

@@ -132,6 +132,31 @@ async fn the_end_of_a_pause_does_not_overload_containers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn requests_that_overflow_a_containers_backlog_after_a_pause_are_not_refused() {
+    let (world, socket) = (start().await, tokio::net::TcpSocket::new_v4().expect("a socket"));
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let listener = socket.listen(0).expect("it listens");
+    let server = listener.local_addr().expect("an address");
+    world.forward_as(&[server], pauses(Duration::from_secs(60))).await;
+    let resume = async {
+        until_waiting(&world, 2.0).await;
+        world.forward_to(&[server]).await;
+        // The container is busy for longer than a connection may usually take.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                head(&mut stream).await.expect("a request");
+                stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await.expect("sent");
+            }
+        });
+    };
+    let (first, second, ()) = tokio::join!(world.send(GET), world.send(GET), resume);
+    for answer in [first, second] {
+        assert!(answer.starts_with("HTTP/1.1 204"), "{answer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_draining_process_refuses_requests_of_paused_ingresses() {
     let (world, (server, connections)) = (start().await, echo("127.0.0.1:0", 9).await);
     world.forward_as(&[server], pauses(Duration::from_secs(60))).await;
