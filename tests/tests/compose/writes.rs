@@ -119,6 +119,21 @@ fn a_slot_leaves_a_drained_node_and_a_volume_takes_over_its_writes() {
 }
 
 #[test]
+fn a_volume_takes_over_what_the_previous_container_first_writes_as_it_stops() {
+    let world = World::with_warren("last-upload");
+    let saves =
+        UPLOADS.replace("httpd -f", r#"sh -c 'trap "printf photo > /uploads/photo; exit" TERM; httpd -f & wait'"#);
+    let project = Project::new(&world, &saves);
+    for file in ["uploads/README", "app.db", "settings"] {
+        project.write(file, "1 ");
+    }
+    let _ = project.compose(UP).succeeded();
+    project.write("compose.yaml", format!("{UPLOADS}    x-warren: {{volumes: [/uploads]}}"));
+    let _ = project.compose(UP).succeeded();
+    assert_eq!(project.sh("web", "cat /uploads/*"), "1 photo");
+}
+
+#[test]
 fn a_volume_takes_over_the_writes_of_a_service_that_is_renamed_with_it() {
     let world = World::with_warren("renamed-uploads");
     let project = Project::with_uploads(&world);

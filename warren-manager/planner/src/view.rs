@@ -4,9 +4,9 @@ use std::{cell::OnceCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use warren_manager_state::{
     Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, SCHEMA_21, Service, State,
-    duration, ids::NodeId,
+    duration, ids::NodeId, writable_copies,
 };
-use warren_proto::v1::{DeploymentPhase, MountType, ScalingPhase};
+use warren_proto::v1::{DeploymentPhase, Mount, MountType, ScalingPhase};
 
 use super::{
     fencing::{fenced_after, give_up},
@@ -164,6 +164,17 @@ impl<'a> ServiceView<'a> {
         let moves = self.must_move(old) || self.moves_for_shutdown(old);
         // A guest joins the namespace of a running owner, and loses it with that owner.
         if !is_supported || !is_outdated || moves || self.shares_network() {
+            return false;
+        }
+
+        // What takes over a written copy must be on the node that has it, and knows of it only when the old container has
+        // reported its last write.
+        let keeps =
+            |mount: &Mount| writable_copies(&self.service.spec.container).any(|next| next.source == mount.source);
+        let gives_up_copy = !writable_copies(&old.revision.spec).all(keeps);
+        let may_return_to_copy =
+            old.pinned.is_none() && self.state.copies_of(self.service).any(|copy| copy.node != node.id);
+        if gives_up_copy || may_return_to_copy {
             return false;
         }
 
