@@ -101,6 +101,16 @@ impl Registry {
         registry
     }
 
+    /// Starts a manager and an agent that reach it without TLS, and waits until the agent is ready.
+    pub fn start_warren(&self, world: &mut World) {
+        let plain = ["--registry-plain", self.host.as_str()];
+        let mut manager = world.manager_command();
+        manager.args(plain);
+        world.start_manager_as(manager);
+        world.start_agent(&plain);
+        world.wait_ready();
+    }
+
     /// Stalls it: connections are accepted, but not answered until [`Self::resume`].
     pub fn pause(&self) {
         self.process.signal(Signal::STOP);

@@ -21,7 +21,11 @@ const UP: &str = "up --remove-orphans --wait --timeout 300";
 
 impl<'a> Project<'a> {
     fn with_uploads(world: &'a World) -> Self {
-        let project = Self::new(world, UPLOADS);
+        Self::with_uploads_as(world, UPLOADS)
+    }
+
+    fn with_uploads_as(world: &'a World, compose: &str) -> Self {
+        let project = Self::new(world, compose);
         for file in ["uploads/README", "app.db", "settings"] {
             project.write(file, "1 ");
         }
@@ -123,11 +127,7 @@ fn a_volume_takes_over_what_the_previous_container_first_writes_as_it_stops() {
     let world = World::with_warren("last-upload");
     let saves =
         UPLOADS.replace("httpd -f", r#"sh -c 'trap "printf photo > /uploads/photo; exit" TERM; httpd -f & wait'"#);
-    let project = Project::new(&world, &saves);
-    for file in ["uploads/README", "app.db", "settings"] {
-        project.write(file, "1 ");
-    }
-    let _ = project.compose(UP).succeeded();
+    let project = Project::with_uploads_as(&world, &saves);
     project.write("compose.yaml", format!("{UPLOADS}    x-warren: {{volumes: [/uploads]}}"));
     let _ = project.compose(UP).succeeded();
     assert_eq!(project.sh("web", "cat /uploads/*"), "1 photo");

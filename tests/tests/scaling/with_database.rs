@@ -45,12 +45,7 @@ fn start() -> (World, Registry) {
     let registry = Registry::start(&world, "registry", RegistryOptions::default());
     push_guestbook(&world, &registry);
 
-    let plain = ["--registry-plain", registry.host.as_str()];
-    let mut manager = world.manager_command();
-    manager.args(plain);
-    world.start_manager_as(manager);
-    world.start_agent(&plain);
-    world.wait_ready();
+    registry.start_warren(&mut world);
     (world, registry)
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use warren_manager::state::SCHEMA;
 use warren_tests::{Cli as _, Output, Requests, Target, World, until};
 
+use super::FRONT;
 use crate::compose::Project;
 
 /// One replica with a volume. It runs `EARLY`, migrates for `$MIGRATION` seconds, and then answers with that number.
@@ -98,21 +99,8 @@ fn a_release_that_opens_another_port_first_is_still_starting() {
 
 #[test]
 fn a_release_that_declares_no_port_is_awaited_and_its_callers_do_not_count() {
-    const FRONT: &str = r#"
-  front:
-    image: $IMAGE
-    init: true
-    expose: [80]
-    command:
-      - sh
-      - -c
-      - |
-        mkdir -p /tmp/www/cgi-bin; cd /tmp/www
-        printf '#!/bin/sh\npage=$$(wget -qO- app) || code=502\n' >cgi-bin/index.cgi
-        echo 'printf "Status: $${code:-200} So\r\nContent-Length: $${#page}\r\n\r\n$$page"' >>cgi-bin/index.cgi
-        chmod +x cgi-bin/index.cgi; exec httpd -f -p 80"#;
     let world = World::with_warren("slow-callers");
-    Site::start(&world, "", FRONT, "front").assert_updates(45);
+    Site::start(&world, "", &format!("{FRONT}\n    expose: [80]"), "front").assert_updates(45);
 }
 
 #[test]

@@ -12,12 +12,7 @@ pub(super) fn with_registry(name: &str) -> (World, Registry, String) {
     let empty_tar = [vec![0; 1024]];
     let _ = registry.push_with(&world.path("demo.tar"), "app", "2", &empty_tar, |_| {});
     let layer = registry.put_blob("app", &empty_tar[0]);
-    let plain = ["--registry-plain", registry.host.as_str()];
-    let mut manager = world.manager_command();
-    manager.args(plain);
-    world.start_manager_as(manager);
-    world.start_agent(&plain);
-    world.wait_ready();
+    registry.start_warren(&mut world);
     (world, registry, layer)
 }
 

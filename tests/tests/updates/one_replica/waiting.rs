@@ -5,21 +5,8 @@ use std::thread;
 use warren_tests::{Daemon, Site, run, until_within};
 
 use super::*;
+use crate::updates::FRONT;
 
-/// A second service, which gets each page from `app`.
-const FRONT: &str = r#"
-  front:
-    image: $IMAGE
-    init: true
-    ports: ["8081:80"]
-    command:
-      - sh
-      - -c
-      - |
-        mkdir -p /tmp/www/cgi-bin; cd /tmp/www
-        printf '#!/bin/sh\npage=$$(wget -qO- app) || code=502\n' >cgi-bin/index.cgi
-        echo 'printf "Status: $${code:-200} So\r\nContent-Length: $${#page}\r\n\r\n$$page"' >>cgi-bin/index.cgi
-        chmod +x cgi-bin/index.cgi; exec httpd -f -p 80"#;
 const BY_FRONT: u16 = 8081;
 
 fn slow(version: u8) -> Release {
@@ -29,7 +16,7 @@ fn slow(version: u8) -> Release {
 #[track_caller]
 fn assert_updates_unnoticed(more: &str, first: Release, second: Release) {
     let world = World::with_warren("one-update");
-    let mut shop = Shop::open(&world, &format!("{more}{FRONT}"), first);
+    let mut shop = Shop::open(&world, &format!("{more}{FRONT}\n    ports: [\"{BY_FRONT}:80\"]"), first);
     let clients = [INGRESS, PUBLISHED, BY_FRONT].map(visitors);
     clients.iter().for_each(|visitors| await_answers(visitors, 100));
 
