@@ -227,9 +227,14 @@ impl IngressRules<'_> {
     pub(crate) fn planned(&self, state: &State, stack: &Stack, spec: v1::IngressSpec) -> Result<Option<Change>, Error> {
         let mut spec = validate::ingress_spec(Some(spec))?;
         let known = state.ingress_named(stack, &spec.name);
-        let kept_pause = known.filter(|known| known.is_paused_by_operator).and_then(|known| known.spec.pause);
-        let is_paused_by_operator = spec.pause.is_none() && kept_pause.is_some();
-        spec.pause = spec.pause.or(kept_pause);
+        let mut is_paused_by_operator = false;
+        if let Some(known) = known
+            && known.is_paused_by_operator
+            && spec.pause.is_none()
+        {
+            spec.pause = known.spec.pause;
+            is_paused_by_operator = spec.pause.is_some();
+        }
 
         let (ingress, expected) = match known {
             Some(known) if without_defaults(&known.spec) == without_defaults(&spec) => return Ok(None),

@@ -75,7 +75,7 @@ pub(crate) struct Config {
     certificates: HashMap<String, Arc<CertifiedKey>>,
     /// By host, as in the rules. Only hosts that require client certificates.
     client_cas: HashMap<String, ClientCa>,
-    /// One for each service and port, by its name.
+    /// A target for each service and port, by `Target::name`.
     targets: HashMap<String, Arc<Target>>,
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
     /// Those of `endpoints` that are used although they are not ready.

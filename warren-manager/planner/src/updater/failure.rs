@@ -63,9 +63,11 @@ pub(super) fn detect(deployment: &mut Deployment, survey: &Survey<'_>, measured:
     // The node ends a start after the same limit. But the starts of several crash loops may overlap for ever.
     let awaits_start = stalled_for < limit * 2 && survey.view.has_starting_container();
     if deployment.deadline.is_some() && stalled_for >= limit && !is_overdue && !awaits_start {
-        let cause = deployment.obstacle.clone().or_else(|| cause(survey));
-        let cause = cause.or_else(|| deployment.is_failing.then(|| "nearly all its requests fail".to_owned()));
-        let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+        let cause = match deployment.obstacle.clone().or_else(|| cause(survey)) {
+            Some(cause) => format!(" ({cause})"),
+            None if deployment.is_failing => " (nearly all its requests fail)".to_owned(),
+            None => String::new(),
+        };
         deployment.verdict = Some(v1::Verdict {
             outcome: VerdictOutcome::Worse.into(),
             reason: VerdictReason::Deadline.into(),

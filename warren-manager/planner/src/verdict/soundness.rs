@@ -29,7 +29,7 @@ pub(super) struct Soundness {
     before: Ratio,
     /// The new cohort's counts of the current period.
     current: Ratio,
-    /// Those of the earlier periods, with most weight on the latest.
+    /// Its counts of the earlier periods, with most weight on the latest.
     latest: Ratio,
     /// Its periods since the other services of the stack have come to rest.
     at_rest: Strata,
