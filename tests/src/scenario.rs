@@ -28,6 +28,7 @@ pub fn run_scenario(nodes: usize, script: &str, arguments: &[String]) -> ExitSta
     let mut site = Site::new("ui", nodes, 0);
     // A long election timeout: on a busy machine, a needless election would discard the history.
     site.manager_arguments = ["--profile=wan", "--metrics-addr=0.0.0.0:9464"].map(str::to_owned).into();
+    site.manager_arguments.push(format!("--metrics-allow={}", Hosts::ROUTER));
     site.agent_arguments = vec![format!("--dns-upstreams={}:53", Hosts::ROUTER)];
     let site = site.and_cluster();
     write_shop(&site.world);

@@ -240,7 +240,8 @@ async fn serve(options: Options, exit: BoxFuture<'static, Exit>, serving: onesho
     components.spawn_loops(&options, &tasks, &shutdown);
     let checks = NodeChecks::start(&options, &components, &tasks, &shutdown).await;
     let recorder = sources.record(&components.ingress, &tasks, &shutdown).await;
-    let listener = recorder.serve(listener, |_| ());
+    let tables = components.directory.tables();
+    let listener = recorder.serve(listener, |_| ()).in_cluster(move || tables.borrow().cluster_addresses());
 
     let link = SessionStatus::new();
     let endpoint = Endpoint {

@@ -224,7 +224,7 @@ pub struct NodeArguments {
         hide_possible_values = true
     )]
     pub containers_reach: Vec<network::Reach>,
-    /// Port on which the managers serve metrics; blocked for containers unless --containers-reach includes metrics.
+    /// Port on which the managers serve metrics. Set it if they use another: otherwise they mistake this node's containers for the node.
     #[arg(long, env = "WARREN_MANAGERS_METRICS_PORT", default_value_t = 9464)]
     pub managers_metrics_port: u16,
     /// Do not add rules for containers' traffic to iptables, ufw and firewalld, and remove those that were added.

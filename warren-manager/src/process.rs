@@ -27,7 +27,7 @@ use warren_proto::v1::{self, cluster_client::ClusterClient, history_copies_serve
 use warren_raft::{Files, Node, Profile};
 use warren_registry::Registries;
 use warren_telemetry::{
-    Checks, Identity, Meters, ProcessSource,
+    Checks, ClusterAddresses, Identity, Meters, ProcessSource,
     endpoint::{self, Endpoint},
     otlp,
     table::Emitter,
@@ -332,6 +332,8 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     });
     let endpoint =
         Endpoint { meters, native_histograms: options.telemetry.native_histograms, health: core.health(), ready };
+    let (states, raft) = (core.watch(), core.raft().clone());
+    let metrics_listener = metrics_listener.in_cluster(move || cluster_addresses(&states.borrow(), &raft));
     tasks.spawn(endpoint.serve(metrics_listener, shutdown.clone().cancelled_owned()));
     let segments = SegmentFiles::new(options.data_dir.join(data_dir::HISTORY), own.identity().cluster);
     // With connections of its own, so that a segment delays no heartbeat.
@@ -498,6 +500,16 @@ pub fn socket_of(data_dir: &Path) -> Option<PathBuf> {
 }
 
 const SOCKET: &str = "socket";
+
+/// Returns the addresses of all members, and the subnets of all nodes. A manager that has a name is known by its node.
+fn cluster_addresses(state: &State, raft: &Node) -> ClusterAddresses {
+    let managers = raft.status().members.into_iter().filter_map(|member| member.address.parse::<SocketAddr>().ok());
+    let nodes = state.nodes().filter_map(|node| node.description.address);
+    ClusterAddresses {
+        members: managers.map(|address| address.ip()).chain(nodes).collect(),
+        subnets: state.nodes().flat_map(|node| state.subnets_of(node)).collect(),
+    }
+}
 
 /// Error of calls to a manager that is not in a cluster yet.
 const NOT_IN_CLUSTER: &str =

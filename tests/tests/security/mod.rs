@@ -3,3 +3,4 @@
 pub(crate) mod attacks;
 pub(crate) mod isolation;
 mod roles;
+mod strangers;

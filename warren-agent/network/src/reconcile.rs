@@ -443,7 +443,8 @@ impl Network {
         let managers = tables.managers.iter();
         let api = managers.clone().filter(|at| own.contains(&at.ip())).map(SocketAddr::port);
         let served = api.clone().chain([*managers_metrics_port, *metrics_port]).collect();
-        let mut closed = BlockedEndpoints { served, ..BlockedEndpoints::default() };
+        let metrics = [*managers_metrics_port, *metrics_port].into();
+        let mut closed = BlockedEndpoints { served, metrics, ..BlockedEndpoints::default() };
         if !reach.contains(&Reach::Managers) {
             closed.elsewhere.extend(managers.clone());
             closed.here.extend(api);

@@ -18,6 +18,7 @@ use std::{
 
 use ipnet::IpNet;
 use warren_proto::v1;
+use warren_telemetry::CONTAINER_SOURCE_PORTS;
 
 use super::{
     CONTAINER_LINKS, RESOLVER,
@@ -47,6 +48,8 @@ pub(super) struct BlockedEndpoints {
     pub(super) elsewhere: BTreeSet<SocketAddr>,
     /// Ports of this machine that other nodes may close to their containers, by marking their SYNs.
     pub(super) served: BTreeSet<u16>,
+    /// The ports of metrics. Containers may connect to them, but from source ports that show what they are.
+    pub(super) metrics: BTreeSet<u16>,
 }
 
 /// A port that is not published, because another service publishes it too or a process of the node listens on it.
@@ -183,12 +186,12 @@ pub(super) fn render(
   }}
 "
     );
-    postrouting(&mut out, addressing, node, overlay);
+    postrouting(&mut out, addressing, node, overlay, &closed.metrics);
     for address in tables.nodes.values().filter_map(|node| node.address.parse::<IpAddr>().ok()) {
         rules.add(if address.is_ipv4() { "members4" } else { "members6" }, address.to_string(), None);
     }
-    let listed = tables.nodes.values().flat_map(|node| &node.subnets).filter_map(|subnet| subnet.parse().ok());
-    for subnet in addressing.subnets.iter().copied().chain(listed).filter(|subnet| subnet.addr().is_ipv4()) {
+    let listed = tables.cluster_addresses().subnets;
+    for subnet in addressing.subnets.iter().chain(&listed).filter(|subnet| subnet.addr().is_ipv4()) {
         rules.add("subnets4", subnet.network().to_string(), None);
     }
     for port in &closed.here {
@@ -216,7 +219,13 @@ pub(super) fn service_chain(service: &v1::ServiceEntry) -> String {
 }
 
 /// Adds the rules for source addresses of connections (source NAT).
-fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overlay: Option<&str>) {
+fn postrouting(
+    out: &mut String,
+    addressing: &Addressing,
+    node: &[IpAddr],
+    overlay: Option<&str>,
+    metrics_ports: &BTreeSet<u16>,
+) {
     out.push_str("  chain postrouting {\n    type nat hook postrouting priority srcnat; policy accept;\n");
     for (ip, room) in holding::room_addresses(addressing) {
         let _ = writeln!(out, "    {ip} daddr {room} goto {}", holding::WAITING);
@@ -242,15 +251,19 @@ fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overl
         let loopback = if is_v4 { "127.0.0.0/8" } else { "::1" };
         let _ = writeln!(out, "    {word} saddr {loopback} oifname \"{CONTAINER_LINKS}*\" snat {word} to {own}");
         let subnets = networks(&addressing.subnets, is_v4);
-        let _ = writeln!(
-            out,
-            "    {word} saddr {subnets} {word} daddr != {} masquerade",
-            networks(&addressing.cluster, is_v4)
-        );
+        let mut leaving =
+            vec![format!("{word} saddr {subnets} {word} daddr != {}", networks(&addressing.cluster, is_v4))];
         if is_v4 {
             // The link matters too: the route to a new node exists before its subnet is in the set.
             let outwards = outside("oifname", overlay);
-            let _ = writeln!(out, "    ip saddr {subnets} ip daddr {SUBNET} != @subnets4 {outwards}masquerade");
+            leaving.push(format!("ip saddr {subnets} ip daddr {SUBNET} != @subnets4 {}", outwards.trim_end()));
+        }
+        let (first, last) = CONTAINER_SOURCE_PORTS.into_inner();
+        for condition in leaving {
+            for port in metrics_ports {
+                let _ = writeln!(out, "    tcp dport {port} {condition} masquerade to :{first}-{last}");
+            }
+            let _ = writeln!(out, "    {condition} masquerade");
         }
     }
     out.push_str("  }\n");
@@ -322,6 +335,7 @@ mod tests {
         let closed = BlockedEndpoints {
             here: [7443].into(),
             served: [7443, 9464].into(),
+            metrics: [9464].into(),
             elsewhere: ["192.0.2.1:7443", "[2001:db8::1]:7443"].map(|at| at.parse().expect("an address")).into(),
         };
         let node = ["10.128.0.1", "fd00::1"].map(|address| address.parse().expect("an address"));

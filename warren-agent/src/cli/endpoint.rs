@@ -81,6 +81,7 @@ async fn fetch(arguments: &EndpointArguments, address: SocketAddr) -> anyhow::Re
     match answer.status() {
         StatusCode::OK => {}
         StatusCode::UNAUTHORIZED => bail!("it requires its token: set --metrics-token-file"),
+        StatusCode::FORBIDDEN => bail!("it does not answer this address: start it with --metrics-allow"),
         StatusCode::NOT_FOUND => bail!("it has no findings: its probes are not loaded (see its log), or it is too old"),
         status => bail!("it answers {status}"),
     }

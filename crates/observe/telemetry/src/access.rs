@@ -1,4 +1,4 @@
-//! Access control of the metrics endpoint. By default, everyone who can reach the port has access.
+//! Access control of the metrics endpoint. Without a token, `audience` decides by the client's address.
 
 use std::{
     fs, io,
@@ -8,6 +8,7 @@ use std::{
 };
 
 use http::{HeaderMap, header};
+use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 use tokio_rustls::{
     TlsAcceptor,
@@ -25,6 +26,8 @@ pub struct Access {
     pub tls: Option<(PathBuf, PathBuf)>,
     /// File with the bearer token that requests for metrics must contain.
     pub token: Option<PathBuf>,
+    /// Further networks whose clients may read metrics if there is no token.
+    pub allowed: Vec<IpNet>,
 }
 
 /// A token, certificate or key file cannot be used.
@@ -54,7 +57,7 @@ impl Access {
         tls.acceptor().map(|_| Some(tls))
     }
 
-    /// Whether a request with these headers may read metrics. The token file is read every time, because it may change.
+    /// Whether these headers have the token, if there is one. The token file is read every time, because it may change.
     pub(crate) fn allows(&self, headers: &HeaderMap) -> bool {
         let Some(path) = &self.token else { return true };
         let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());

@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
+use ipnet::IpNet;
 
 use crate::{
-    Access, Options,
+    Access, Options, audience,
     identity::Identity,
     logs::{self, Style},
     otlp::{self, InvalidEndpoint, Signal, settings::Settings},
@@ -45,6 +46,10 @@ pub struct TelemetryArguments {
     /// File with the bearer token that /metrics requires (Authorization: Bearer ...); health endpoints require none.
     #[arg(long, env = "WARREN_METRICS_TOKEN_FILE", value_name = "FILE")]
     pub metrics_token_file: Option<PathBuf>,
+    /// Further addresses or networks that may read /metrics without a token, comma-separated. This machine, the cluster's
+    /// members and private addresses always may; containers only if their network is listed.
+    #[arg(long, env = "WARREN_METRICS_ALLOW", value_name = "CIDR", value_delimiter = ',', value_parser = audience::network)]
+    pub metrics_allow: Vec<IpNet>,
     /// Which series are exported.
     #[command(flatten)]
     pub selection: Selection,
@@ -104,6 +109,7 @@ impl TelemetryArguments {
         let access = Access {
             tls: self.metrics_tls_cert.clone().zip(self.metrics_tls_key.clone()),
             token: self.metrics_token_file.clone(),
+            allowed: self.metrics_allow.clone(),
         };
         let traces = self.settings(Signal::Traces).ok().flatten();
         Options {

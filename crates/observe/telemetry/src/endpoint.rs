@@ -4,6 +4,7 @@ mod scrapers;
 mod scrapes;
 
 use std::{
+    fmt,
     future::Future,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -40,7 +41,8 @@ use warren_connections::{Connections, Permit};
 
 use self::{scrapers::Scrapers, scrapes::Scrapes};
 use crate::{
-    Access, Checks, FileError, Meters, access::Tls, cli::NativeHistograms, exposition::Format, series::StartTime,
+    Access, Checks, ClusterAddresses, FileError, Meters, access::Tls, audience::Client, cli::NativeHistograms,
+    exposition::Format, series::StartTime,
 };
 
 /// Maximum number of connections, in total and per client. A scraper keeps one.
@@ -109,11 +111,46 @@ fn reason(error: &io::Error) -> String {
 pub struct Listener {
     tcp: TcpListener,
     tls: Option<Tls>,
-    access: Access,
+    gate: Gate,
     documents: Router<Served>,
 }
 
+/// Decides who may read metrics and documents.
+#[derive(Clone)]
+struct Gate {
+    access: Access,
+    cluster: Arc<dyn Fn() -> ClusterAddresses + Send + Sync>,
+}
+
+impl Gate {
+    /// Returns the response to a client that may not.
+    fn refusal(&self, client: Client, headers: &HeaderMap) -> Option<Response> {
+        const UNTRUSTED: &str = "metrics are not served to this client: set --metrics-token-file or --metrics-allow\n";
+
+        if !self.access.allows(headers) {
+            return Some((StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")]).into_response());
+        }
+        if self.access.token.is_some() || client.is_trusted(&(self.cluster)(), &self.access.allowed) {
+            return None;
+        }
+        Some((StatusCode::FORBIDDEN, UNTRUSTED).into_response())
+    }
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").field("access", &self.access).finish_non_exhaustive()
+    }
+}
+
 impl Listener {
+    /// Tells the cluster's members and containers from other clients. `addresses` is called for each scrape.
+    #[must_use]
+    pub fn in_cluster(mut self, addresses: impl Fn() -> ClusterAddresses + Send + Sync + 'static) -> Self {
+        self.gate.cluster = Arc::new(addresses);
+        self
+    }
+
     /// Also serves a JSON document at `path`, to the clients that may read the metrics. `document` may block.
     #[must_use]
     pub fn with_document<T: Serialize + 'static>(
@@ -122,9 +159,9 @@ impl Listener {
         document: impl Fn() -> T + Send + Sync + 'static,
     ) -> Self {
         let document = Arc::new(document);
-        let handler = move |State(served): State<Served>, headers: HeaderMap| async move {
-            if !served.access.allows(&headers) {
-                return unauthorized();
+        let handler = move |State(served): State<Served>, Extension(client): Extension<Client>, headers: HeaderMap| async move {
+            if let Some(refusal) = served.gate.refusal(client, &headers) {
+                return refusal;
             }
             let encoding = served.scrapes.start(move |out| Ok(serde_json::to_writer(out, &document())?));
             let body = encoding.await;
@@ -158,7 +195,8 @@ pub async fn bind(address: SocketAddr, access: &Access) -> Result<Listener, Bind
         bound => bound,
     };
     let tcp = tcp.map_err(|source| BindError::Address { address, source })?;
-    Ok(Listener { tcp, tls, access: access.clone(), documents: Router::new() })
+    let gate = Gate { access: access.clone(), cluster: Arc::new(ClusterAddresses::default) };
+    Ok(Listener { tcp, tls, gate, documents: Router::new() })
 }
 
 impl Endpoint {
@@ -173,13 +211,13 @@ impl Endpoint {
     }
 
     async fn accept(self, listener: Listener, mut shutdown: BoxFuture<'static, ()>) {
-        let Listener { tcp, tls, access, documents } = listener;
+        let Listener { tcp, tls, gate, documents } = listener;
         let router = documents
             .route("/metrics", get(metrics))
             .route("/health", get(health))
             .route("/live", get(health))
             .route("/ready", get(ready))
-            .with_state(Served { endpoint: self, access, scrapes: Scrapes::default(), scrapers: Scrapers::default() });
+            .with_state(Served { endpoint: self, gate, scrapes: Scrapes::default(), scrapers: Scrapers::default() });
         let connections = Connections::new(warren_connections::at_most(CONNECTIONS), CONNECTIONS_PER_CLIENT);
         let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
         loop {
@@ -187,7 +225,7 @@ impl Endpoint {
                 accepted = connections.accept(&tcp) => accepted,
                 () = &mut shutdown => break,
             };
-            let router = router.clone().layer(Extension(client));
+            let router = router.clone().layer(Extension(Client::new(client, stream.local_addr().ok())));
             tasks.spawn(answer(stream, tls.clone(), router, permit, end.clone()));
         }
         end.cancel();
@@ -257,7 +295,7 @@ async fn answer_on<S: AsyncRead + AsyncWrite + Unpin>(stream: S, router: Router,
 #[derive(Clone, Debug)]
 struct Served {
     endpoint: Endpoint,
-    access: Access,
+    gate: Gate,
     scrapes: Scrapes,
     scrapers: Scrapers,
 }
@@ -277,18 +315,18 @@ fn report(checks: &Checks) -> Response {
 }
 
 async fn metrics(
-    State(Served { endpoint, access, scrapes, scrapers }): State<Served>,
-    Extension(client): Extension<SocketAddr>,
+    State(Served { endpoint, gate, scrapes, scrapers }): State<Served>,
+    Extension(client): Extension<Client>,
     version: Version,
     headers: HeaderMap,
 ) -> Response {
-    if !access.allows(&headers) {
-        return unauthorized();
+    if let Some(refusal) = gate.refusal(client, &headers) {
+        return refusal;
     }
     let has_native = endpoint.native_histograms == NativeHistograms::Auto;
     let format = Format::negotiate(&joined(&headers, header::ACCEPT), has_native);
     let gzip = accepts_gzip(&joined(&headers, header::ACCEPT_ENCODING));
-    let recipient = scrapers.recipient(client.ip(), &headers);
+    let recipient = scrapers.recipient(client.address, &headers);
     let started = scrapes.start(move |out| {
         let mut families = endpoint.meters.families();
         endpoint.meters.present(&mut families, &mut recipient.lock().unwrap_or_else(PoisonError::into_inner));
@@ -320,10 +358,6 @@ async fn metrics(
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     response
-}
-
-fn unauthorized() -> Response {
-    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")]).into_response()
 }
 
 fn joined(headers: &HeaderMap, name: HeaderName) -> String {

@@ -7,6 +7,7 @@
 //! This crate does not decide what to measure: the components do.
 
 mod access;
+mod audience;
 pub mod build;
 pub mod cli;
 pub mod endpoint;
@@ -38,6 +39,7 @@ mod workloads;
 use cli::NativeHistograms;
 
 pub use access::{Access, FileError};
+pub use audience::{CONTAINER_SOURCE_PORTS, ClusterAddresses};
 pub use exemplar::{Exemplar, Exemplars};
 pub use health::{Checks, Outcome};
 pub use identity::{Identity, name_host};

@@ -10,6 +10,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_telemetry::ClusterAddresses;
 
 /// Why the clients of a service that is overdue are refused.
 const OVERDUE: &str = "no container has become ready in time";
@@ -224,6 +225,18 @@ impl Tables {
     /// Returns the ids of the services whose clients wait.
     pub(crate) fn awaited(&self) -> BTreeSet<String> {
         self.services.values().filter(|service| service.is_awaited()).map(|service| service.id.clone()).collect()
+    }
+
+    /// Returns the addresses of all members, and the subnets of all nodes.
+    #[must_use]
+    pub fn cluster_addresses(&self) -> ClusterAddresses {
+        let nodes = self.nodes.values().filter_map(|node| node.address.parse().ok());
+        let own = self.addressing.iter().flat_map(|addressing| &addressing.subnets).copied();
+        let listed = self.nodes.values().flat_map(|node| &node.subnets).filter_map(|subnet| subnet.parse().ok());
+        ClusterAddresses {
+            members: nodes.chain(self.managers.iter().map(SocketAddr::ip)).collect(),
+            subnets: own.chain(listed).collect(),
+        }
     }
 
     /// Returns the address at which other nodes reach this one.
