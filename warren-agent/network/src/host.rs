@@ -1,11 +1,6 @@
 //! The node's own network settings: forwarding, loopback routing, and loading of nftables rules.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    net::IpAddr,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, fs, io, net::IpAddr, path::Path};
 
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -15,6 +10,7 @@ use rtnetlink::{
     packet_core::{NLM_F_ACK, NLM_F_REQUEST},
     sys::protocols::NETLINK_NETFILTER,
 };
+use serde::{Deserialize, Serialize};
 use tokio::process::Child;
 
 use super::{
@@ -22,6 +18,23 @@ use super::{
     table::{TABLE, chain},
 };
 use crate::tool;
+
+/// The address families, as both `/proc/sys/net` and nftables name them.
+pub(super) const FAMILIES: [&str; 2] = ["ipv4", "ipv6"];
+
+/// Identifies the `forwarding` setting of a link.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Forwarding {
+    /// One of [`FAMILIES`].
+    pub(super) family: String,
+    pub(super) link: String,
+}
+
+impl Forwarding {
+    fn path(&self) -> String {
+        format!("/proc/sys/net/{}/conf/{}/forwarding", self.family, self.link)
+    }
+}
 
 fn write(path: &str, value: &str) -> Result<(), Error> {
     // Skip unchanged values: on a read-only `/proc/sys`, writing them would fail needlessly.
@@ -50,10 +63,15 @@ pub(super) fn forward(v6: bool) -> Result<(), Error> {
     }
     // The kernel copies the global settings above to every link only when their value changes. Forwarding may have been
     // switched off on a single link since.
-    for path in links_that_do_not_forward(v6) {
-        write(&path, "1")?;
+    for setting in links_that_do_not_forward(v6) {
+        write(&setting.path(), "1")?;
     }
     Ok(())
+}
+
+/// Disables IP forwarding on all links.
+pub(super) fn stop_forwarding(family: &str) -> Result<(), Error> {
+    write(&format!("/proc/sys/net/{family}/conf/all/forwarding"), "0")
 }
 
 /// Whether IP forwarding is enabled on all links, as by [`forward`].
@@ -61,15 +79,17 @@ pub(super) fn forwards(v6: bool) -> bool {
     links_that_do_not_forward(v6).is_empty()
 }
 
-/// Returns the paths of all `forwarding` settings that are 0.
-fn links_that_do_not_forward(v6: bool) -> Vec<String> {
-    let families = if v6 { &["ipv4", "ipv6"][..] } else { &["ipv4"] };
-    let links = families
-        .iter()
-        .flat_map(|family| fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten());
-    let settings = links.map(|link| link.path().join("forwarding"));
-    let is_off = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|printed| printed.trim() == "0");
-    settings.filter(is_off).map(|path| path.display().to_string()).collect()
+/// Returns the `forwarding` settings that are 0.
+pub(super) fn links_that_do_not_forward(v6: bool) -> Vec<Forwarding> {
+    let families = if v6 { &FAMILIES[..] } else { &FAMILIES[..1] };
+    let is_off = |setting: &Forwarding| fs::read_to_string(setting.path()).is_ok_and(|printed| printed.trim() == "0");
+    families.iter().flat_map(|family| forwarding_settings(family)).filter(is_off).collect()
+}
+
+/// Returns the `forwarding` settings of one of [`FAMILIES`], including `all` and `default`.
+pub(super) fn forwarding_settings(family: &str) -> impl Iterator<Item = Forwarding> {
+    let links = fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten();
+    links.filter_map(|link| Some(Forwarding { family: family.to_owned(), link: link.file_name().into_string().ok()? }))
 }
 
 /// Whether this machine has IPv6: it may be switched off at boot, or by sysctl.

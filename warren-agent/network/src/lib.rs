@@ -41,6 +41,7 @@ mod silence;
 mod sockets;
 mod table;
 mod tool;
+mod transit;
 mod waking;
 pub mod wireguard;
 
@@ -74,6 +75,7 @@ use netlink::Netlink;
 use overlay::{Overlay, VXLAN_LINK, VXLAN_OVERHEAD};
 use pool::Pool;
 use ruleset::Conflict;
+use transit::UnroutedLinks;
 
 /// Address of every node's DNS resolver and of containers' default IPv4 gateway. It is the same on all nodes, so that
 /// every container has the same configuration.
@@ -163,6 +165,15 @@ pub struct Options {
     pub managers_metrics_port: u16,
     /// Whether to add rules for containers' traffic to the machine's other firewalls.
     pub firewall_rules: bool,
+}
+
+impl Options {
+    /// Returns the path of a file that does not survive a reboot. In `run_dir` it would pass for a container's namespace.
+    fn beside_run_dir(&self, suffix: &str) -> PathBuf {
+        let mut path = self.run_dir.clone().into_os_string();
+        path.push(suffix);
+        path.into()
+    }
 }
 
 /// Endpoints of the cluster itself to which containers may connect.
@@ -268,6 +279,7 @@ struct SharedNetwork {
     /// Whether containers on this node have IPv6.
     v6: AtomicBool,
     changing: Mutex<NetworkState>,
+    unrouted: Mutex<UnroutedLinks>,
     loss: Arc<loss::PacketLoss>,
     /// Notified when a container waits for `isolated` to include it.
     attaching: Notify,
@@ -328,6 +340,7 @@ impl Network {
             first_address: address,
             key,
             changing: Mutex::default(),
+            unrouted: Mutex::new(UnroutedLinks::load(&options)?),
             loss: Arc::default(),
             attaching: Notify::new(),
             untracked: Notify::new(),
@@ -436,12 +449,13 @@ impl Network {
         self.changing().listeners.clone()
     }
 
-    /// Returns the file that stores the position of the next container address. It is beside `run_dir`, so that it does
-    /// not survive a reboot either.
+    /// Returns the file that stores the position of the next container address.
     fn next_file(&self) -> PathBuf {
-        let mut path = self.0.options.run_dir.clone().into_os_string();
-        path.push("-next");
-        path.into()
+        self.0.options.beside_run_dir("-next")
+    }
+
+    fn unrouted(&self) -> MutexGuard<'_, UnroutedLinks> {
+        self.0.unrouted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn next_place(&self) -> Option<u8> {

@@ -320,7 +320,7 @@ impl Network {
     /// Enables forwarding, and adds the node's own addresses and routes. Returns the index of the loopback link.
     async fn set_own_addresses(&self, addressing: &Addressing, own: &[IpAddr]) -> Result<u32, Error> {
         let netlink = &self.0.netlink;
-        host::forward(self.has_v6())?;
+        self.unrouted().enable_forwarding(self.has_v6())?;
         let loopback = netlink.set_up("lo").await?;
         // Only for this machine: an address with link scope is never the source of outgoing packets.
         netlink.add_address(loopback, RESOLVER.into(), AddressScope::Link).await?;
@@ -477,6 +477,7 @@ impl Network {
         }
         let closed = self.closed(tables);
         let (mut rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
+        self.unrouted().add_rules(&mut rules, link.as_deref());
         if isolated.is_enforced {
             isolation::add(&mut rules, addressing, tables, &isolated.services, link.as_deref());
         }

@@ -4,13 +4,12 @@ use std::fs;
 
 use super::{
     Error, Options, RESOLVER, firewall, host, namespace, netlink::Netlink, overlay::VXLAN_LINK, resets, ruleset, table,
-    wireguard::WireGuard,
+    transit::UnroutedLinks, wireguard::WireGuard,
 };
 use crate::directory::Directory;
 
 /// Removes the nftables rules, links, addresses, routes and network namespaces that an agent with these options has set
-/// up. IP forwarding stays enabled, because others may need it by now. `node_id` is part of the name of the WireGuard
-/// link.
+/// up. IP forwarding stays enabled only if others may need it. `node_id` is part of the name of the WireGuard link.
 ///
 /// # Errors
 ///
@@ -30,6 +29,7 @@ pub async fn remove(options: &Options, node_id: Option<&str>) -> Result<(), Erro
             netlink.remove_link(&link).await?;
         }
     }
+    UnroutedLinks::load(options)?.restore()?;
     let addressing = Directory::open(&options.data_dir).addressing();
     if let (Some(addressing), Some(loopback)) = (addressing, netlink.index("lo").await?) {
         for network in ruleset::virtual_networks(&addressing) {

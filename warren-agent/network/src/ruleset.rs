@@ -25,6 +25,7 @@ use super::{
     balance::{Target, forward},
     listeners::Listeners,
     table::Rules,
+    transit::TRANSIT,
 };
 use crate::directory::{Addressing, Tables, addresses, published};
 
@@ -208,7 +209,7 @@ pub(super) fn render(
     if let Some(overlay) = overlay.filter(|_| tables.has_fallen_silent) {
         out.push_str(&guards::silence(overlay));
     }
-    rules.chains.extend([ISOLATION, INTERNAL].map(|chain| (chain.to_owned(), Vec::new())));
+    rules.chains.extend([ISOLATION, INTERNAL, TRANSIT].map(|chain| (chain.to_owned(), Vec::new())));
     rules.static_chains = out;
     (rules, conflicts)
 }

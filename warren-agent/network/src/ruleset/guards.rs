@@ -15,6 +15,7 @@ use crate::{
     directory::Addressing,
     overlay::VXLAN_ID,
     table::{Rules, chain},
+    transit::TRANSIT,
 };
 
 /// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
@@ -135,6 +136,7 @@ impl Guards<'_> {
         let rooms = holding::room_addresses(self.addressing);
         rules.extend(rooms.map(|(ip, room)| format!("{ip} daddr {room} ct status dnat accept")));
         rules.extend(self.refusals());
+        rules.push(format!("ct state invalid,new,untracked jump {TRANSIT}"));
         for (ip, set) in [("ip", "closed4"), ("ip6", "closed6")] {
             rules.push(format!("ct direction original {ip} daddr . tcp dport @{set} iifname {containers} goto refuse"));
             rules
