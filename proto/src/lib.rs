@@ -139,12 +139,6 @@ impl v1::IngressSpec {
         of_paths.chain(self.tcp.iter().flat_map(|tcp| &tcp.backends))
     }
 
-    /// Whether clients send passwords or tokens, which must not be sent in plain text while a certificate is missing.
-    #[must_use]
-    pub fn has_login(&self) -> bool {
-        !self.basic_auth_secret.is_empty() || self.forward_auth.is_some() || self.ui_host().is_some()
-    }
-
     /// Returns the host at which it serves the shared web UI, if it does.
     #[must_use]
     pub fn ui_host(&self) -> Option<&str> {

@@ -91,6 +91,8 @@ pub(crate) enum Error {
     NotEnded { service: String, timeout: Duration, why: String },
     #[error("containers of {service} are still there after {} s: {left}", timeout.as_secs())]
     NotGone { service: String, timeout: Duration, left: String },
+    #[error("https://{host} is not served: {why}")]
+    NoHttps { host: String, why: String },
     #[error("{}", joined(.0))]
     Several(Vec<Error>),
     #[error("node {node} still has {containers} container{} after {} s", if *containers == 1 { "" } else { "s" }, timeout.as_secs())]
@@ -231,6 +233,7 @@ impl Error {
             | Self::NotReady { .. }
             | Self::NotCompleted { .. }
             | Self::NotGone { .. }
+            | Self::NoHttps { .. }
             | Self::NotEnded { .. }
             | Self::ServiceFailed { .. }
             | Self::NotSignalled { .. }

@@ -1,5 +1,6 @@
 //! Waits until services are ready, have ended or are removed, and until containers have ended.
 
+pub(crate) mod certificates;
 pub(crate) mod containers;
 pub(crate) mod display;
 pub(crate) mod rollouts;
@@ -104,17 +105,20 @@ pub(crate) async fn ready(
     rollouts::all_ready(client, services, Some(limit(wait.timeout.value)), wait.stable.as_stable()).await
 }
 
-/// With `--wait`, waits for the services and jobs of a plan that has been carried out.
+/// With `--wait`, waits for the services, jobs and certificates of a plan that has been carried out.
 pub(crate) async fn planned(client: &ClientArguments, plan: &v1::Plan, wait: WaitArguments) -> Result<(), Error> {
     if !wait.wait {
         return Ok(());
     }
-    let objects = plan.objects.iter().filter(|it| matches!(it.kind(), ObjectKind::Service | ObjectKind::Job));
-    let objects = objects.filter(|it| !matches!(it.action(), PlanAction::Delete | PlanAction::Keep));
+    let applied = plan.objects.iter().filter(|it| !matches!(it.action(), PlanAction::Delete | PlanAction::Keep));
+    let objects = applied.clone().filter(|it| matches!(it.kind(), ObjectKind::Service | ObjectKind::Job));
     let mut services = fetch(client, objects.map(|object| object.id.as_str())).await?;
     // The change that is waited for is the plan, even if it has left a service as it was.
     services.iter_mut().for_each(|service| service.updated_at = plan.planned_at);
-    ready(client, services, wait).await
+    ready(client, services, wait).await?;
+
+    let ingresses = applied.filter(|object| object.kind() == ObjectKind::Ingress);
+    certificates::issued(client, &Vec::from_iter(ingresses.map(|object| object.id.clone())), wait).await
 }
 
 /// Returns the services and jobs with these ids.

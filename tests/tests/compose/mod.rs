@@ -224,9 +224,7 @@ fn refusals_name_key_and_line_and_come_before_builds() {
     assert_eq!(project.changes("up"), ["service web updated"]);
 }
 
-#[test]
-fn a_host_gets_an_ingress_with_a_certificate() {
-    const COMPOSE: &str = r#"
+const SITE: &str = r#"
 services:
   web:
     image: $IMAGE
@@ -234,13 +232,16 @@ services:
     expose: [8000]
     volumes: ["./site:/site:ro"]
 "#;
+
+#[test]
+fn a_host_gets_an_ingress_with_a_certificate() {
     let mut world = World::with_containerd("compose-host");
     let acme = Acme::new(&world);
     let (_servers, roots) = acme.start(&world, json!({}));
     world.start_manager_as(acme.manager_command(&world, acme.api));
     world.start_agent(&[]);
     world.wait_ready();
-    let project = Project::new(&world, &format!("{COMPOSE}    x-warren: {{host: shop.example.com}}\n"));
+    let project = Project::new(&world, &format!("{SITE}    x-warren: {{host: shop.example.com}}\n"));
     project.write("site/index.html", "open");
     assert_eq!(project.changes("up --wait --timeout 300"), ["ingress web created", "service web created"]);
     let page =
@@ -248,9 +249,35 @@ services:
     until("the site has a trusted certificate", || (page().stdout == "open").then_some(()));
     assert!(project.changes("up").is_empty());
 
-    project.write("compose.yaml", COMPOSE);
+    project.write("compose.yaml", SITE);
     assert_eq!(project.changes("up"), ["ingress web removed"]);
     until("the site is offline", || (page().stdout != "open").then_some(()));
+}
+
+#[test]
+fn a_host_without_its_certificate_is_no_success_and_is_not_served_in_plain_text() {
+    let mut world = World::with_containerd("compose-no-acme");
+    let acme = Acme::new(&world);
+    world.start_manager_as(acme.manager_command(&world, acme.api));
+    world.start_agent(&[]);
+    world.wait_ready();
+    let project = Project::new(&world, &format!("{SITE}    x-warren: {{host: shop.example.com}}\n"));
+    project.write("site/index.html", "open");
+    let over_http =
+        || curl(&["--write-out", " %{http_code}", "--header", "Host: shop.example.com", "127.0.0.1"]).stdout;
+
+    for attempt in ["new", "unchanged"] {
+        let error = project.compose("up --wait --timeout 300").failed(1);
+        assert!(
+            error.contains("https://shop.example.com is not served") && error.contains("/dir"),
+            "{attempt}: {error}"
+        );
+    }
+    until("HTTP is redirected", || over_http().ends_with(" 308").then_some(()));
+
+    project.write("compose.yaml", format!("{SITE}    x-warren: {{host: shop.example.com, allow_http: true}}\n"));
+    let _ = project.compose("up --wait --timeout 300").succeeded();
+    until("HTTP is served on request", || (over_http() == "open 200").then_some(()));
 }
 
 #[test]

@@ -365,16 +365,14 @@ fn an_acme_server_issues_certificates() {
     assert!(said.code == 1 && said.stdout.contains(&format!("https://localhost:{}/dir", acme.api)), "{said:?}");
     let inspect = || world.warren(&["ingress", "inspect", "site"]).succeeded();
     assert!(inspect().contains("not issued yet"), "{}", inspect());
-    // HTTP is not redirected to HTTPS until the certificate is issued.
-    until("the site is served", || (curl(&["http://a.example/"]).stdout == "one\n").then_some(()));
+    until("HTTP is redirected", || {
+        curl(&["--write-out", "%{http_code}", "http://a.example/"]).stdout.ends_with("308").then_some(())
+    });
     let (_servers, roots) = acme.start(&world, serde_json::json!({}));
     assert_eq!(world.apply(ISSUED, &[]).succeeded(), "ingress site updated\n");
     let https = ["--cacert", &roots, "https://a.example/"];
     until_within(Duration::from_secs(60), "the site has a certificate", || {
         (curl(&https).stdout == "one\n").then_some(())
-    });
-    until("HTTP is redirected", || {
-        curl(&["--write-out", "%{http_code}", "http://a.example/"]).stdout.ends_with("308").then_some(())
     });
     assert!(inspect().contains("valid until 20"), "{}", inspect());
     let json = world.warren(&["ingress", "inspect", "site", "--format", "json"]).succeeded();

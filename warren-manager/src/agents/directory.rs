@@ -459,19 +459,12 @@ fn endpoint(state: &State, service: &Service, container: &Container) -> Option<v
 fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
     let ingresses = state.ingresses().map(|ingress| {
         let mut served = Arc::clone(ingress);
-        if let Some(name) = ingress.certificate() {
-            let is_from_acme =
-                state.certificate_named(&ingress.stack, name).is_some_and(|certificate| certificate.is_from_acme());
-            let is_missing = state.secret_named(&ingress.stack, v1::SecretKind::Secret, name).is_none();
-            if (is_from_acme || is_missing)
-                && let Some(tls) = &mut Arc::make_mut(&mut served).spec.tls
-            {
-                // With `auto_issue`, nodes do not report the certificate as missing while it is being requested.
-                tls.auto_issue |= is_from_acme;
-                // A website that is in use must not be redirected to HTTPS before that works, unless clients log in: their
-                // passwords would be sent in plain text.
-                tls.allow_http |= is_missing && !ingress.spec.has_login();
-            }
+        let shared = ingress.certificate().and_then(|name| state.certificate_named(&ingress.stack, name));
+        if shared.is_some_and(|certificate| certificate.is_from_acme())
+            && let Some(tls) = &mut Arc::make_mut(&mut served).spec.tls
+        {
+            // With `auto_issue`, nodes do not report the certificate as missing while it is being requested.
+            tls.auto_issue = true;
         }
         (ingress.id.clone(), served)
     });

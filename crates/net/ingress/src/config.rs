@@ -159,16 +159,10 @@ impl Config {
                 let targets: Vec<_> = backends.filter(|backend| backend.weight != Some(0)).map(target).collect();
                 let mirror = path.mirror.as_ref().map(|mirror| Arc::new(config.mirror(mirror, &services, before)));
                 let (tls, tcp) = (spec.tls.as_ref(), spec.tcp.as_ref());
-                // A host that is in use stays up until it has a certificate, unless its clients would send passwords.
-                let awaits_certificate = |tls: &v1::IngressTls| {
-                    let has_others = tls.auto_issue && wire.secrets.contains_key(&tls.secret_name);
-                    has_others && !config.certificates.contains_key(host) && !spec.has_login()
-                };
                 let route = Arc::new(Route {
                     host: if host.is_empty() { "*" } else { host }.to_owned(),
                     service: targets.first().map(|target| target.service.clone()).unwrap_or_default(),
-                    needs_tls: tls.is_some_and(|tls| !tls.allow_http && !awaits_certificate(tls))
-                        || client_ca.is_some(),
+                    needs_tls: tls.is_some_and(|tls| !tls.allow_http) || client_ca.is_some(),
                     is_passthrough: tls.is_some_and(|tls| tls.passthrough),
                     sends_proxy_header: tls.is_some_and(|tls| tls.proxy_protocol)
                         || tcp.is_some_and(|tcp| tcp.proxy_protocol),

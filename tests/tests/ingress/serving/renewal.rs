@@ -63,7 +63,7 @@ fn a_failing_host_does_not_harm_the_others() {
     assert!(site["hostCertificatesNotAfter"]["a.example"].is_string(), "{site}");
     assert!(site["certificateRetryAt"].is_string() && site.to_string().contains("next attempt at 20"), "{site}");
     until("the good host has HTTPS", || certificate("a.example").filter(|_| over_http("a.example") == "308"));
-    assert_eq!(over_http("b.example"), "200");
+    assert_eq!((over_http("b.example").as_str(), certificate("b.example")), ("308", None));
 
     // Further attempts cost the good host none of the server's certificates.
     apply_site(&world, &["a.example", "b.example"]);

@@ -29,7 +29,7 @@ use crate::{
     client::ClientArguments,
     content::build::BuildArguments,
     error::Error,
-    objects::{job, request_id, service, stack},
+    objects::{ingress, job, request_id, service, stack},
     output::{self, plan, printable, say},
     waiting::{self, WaitArguments},
 };
@@ -149,14 +149,16 @@ pub(super) async fn run(
     }
 }
 
-/// With `--wait`, waits for all services and jobs. That a stack has a commit does not mean that the commit works.
+/// With `--wait`, waits for all services, jobs and certificates. That a stack has a commit does not mean that the commit works.
 async fn wait_for_stack(client: &ClientArguments, wait: WaitArguments) -> Result<(), Error> {
     if !wait.wait {
         return Ok(());
     }
     let mut services = service::list(client).await?;
     services.extend(waiting::fetch(client, job::list(client).await?.iter().map(|job| job.id.as_str())).await?);
-    waiting::ready(client, services, wait).await
+    waiting::ready(client, services, wait).await?;
+    let ingresses = Vec::from_iter(ingress::list(client).await?.into_iter().map(|ingress| ingress.id));
+    waiting::certificates::issued(client, &ingresses, wait).await
 }
 
 /// Returns the stack, if the options name it.

@@ -9,7 +9,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{certificate, node, scaling, service},
+    objects::{certificate, ingress::certificate_expiry, node, scaling, service},
     output,
 };
 
@@ -166,12 +166,6 @@ async fn resolve(host: &str, nodes: &[v1::Node]) -> Option<Vec<Address>> {
 
 fn listed(items: &[impl ToString]) -> String {
     output::joined(&items.iter().map(ToString::to_string).collect::<Vec<_>>(), ", ")
-}
-
-/// Returns when the certificate of a host expires; `None` if it has none.
-pub(super) fn certificate_expiry(ingress: &v1::Ingress, host: &str) -> Option<pbjson_types::Timestamp> {
-    // Managers of earlier versions report one time for all hosts.
-    ingress.host_certificates_not_after.get(host).copied().or(ingress.certificate_not_after)
 }
 
 /// Returns the status of an ingress's hosts.

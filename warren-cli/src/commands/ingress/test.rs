@@ -15,6 +15,7 @@ use super::{rule_name, settings, shares, target};
 use crate::{
     client::{ClientArguments, qualified},
     error::Error,
+    objects::ingress::certificate_expiry,
     objects::{ingress, scaling, service},
     output::{self, Format},
 };
@@ -151,11 +152,9 @@ pub(super) async fn run(
         return Err(Error::NoRule(format!("{}{requested}", url.host)));
     };
     let spec = ingress.spec.clone().unwrap_or_default();
-    // While the certificate is missing, HTTP is served, unless it would carry passwords.
-    let is_pending = spec.tls.as_ref().is_some_and(|tls| !tls.passthrough)
-        && super::hosts::certificate_expiry(ingress, host).is_none();
-    let needs_tls = |tls: &v1::IngressTls| !tls.allow_http && (spec.has_login() || !is_pending);
-    let redirects = spec.tls.as_ref().is_some_and(needs_tls) && !url.is_https;
+    let is_pending =
+        spec.tls.as_ref().is_some_and(|tls| !tls.passthrough) && certificate_expiry(ingress, host).is_none();
+    let redirects = spec.tls.as_ref().is_some_and(|tls| !tls.allow_http) && !url.is_https;
     let mut fields = vec![("ingress", qualified(&ingress.stack, &spec.name)), ("rule", rule_name(host, path))];
     if !url.is_https || !spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         let others = outranked(&ingresses, (ingress, host, path), &url.host, &request);

@@ -2,7 +2,7 @@ use super::*;
 use crate::{
     clock::Timestamp,
     state::{
-        Certification, Change, Expected, Sealed, Secret, Status, TlsCertificate,
+        Certification, Change, Expected, Status, TlsCertificate,
         fixtures::{apply, container, founded, node, put, service},
     },
 };
@@ -212,55 +212,6 @@ fn nodes_answer_the_challenges_of_certificates() {
     assert_eq!(ingresses.len(), 1);
     assert_eq!(ingresses[0].challenges.get("token").map(String::as_str), Some("answer"));
     assert_eq!(sent(requested(&[])), (Vec::new(), 1));
-}
-
-#[test]
-fn http_is_redirected_once_the_certificate_exists() {
-    let (mut state, mut directory) = (founded(), Directory::default());
-    let mut allows_http = |change: Change| {
-        let (before, position) = (state.clone(), directory.position());
-        assert!(apply(&mut state, [change]).iter().all(Result::is_ok));
-        directory.update(&before, &state);
-        let sent: Vec<_> = directory.updates_since(Some(position)).flat_map(|part| part.ingresses).collect();
-        sent.iter().map(|entry| entry.spec.as_ref()?.tls.as_ref().map(|tls| tls.allow_http)).collect::<Vec<_>>()
-    };
-    let put_ingress = |id: &str, basic_auth_secret: &str| {
-        let tls = v1::IngressTls { secret_name: "own".to_owned(), auto_issue: true, ..Default::default() };
-        let (name, basic_auth_secret) = (id.to_owned(), basic_auth_secret.to_owned());
-        let spec = v1::IngressSpec { name, tls: Some(tls), basic_auth_secret, ..Default::default() };
-        let (created_at, updated_at, certification) = (Timestamp(1), Timestamp(1), Certification::default());
-        let ingress = Ingress {
-            id: id.into(),
-            stack: Stack::DEFAULT,
-            version: 0,
-            created_at,
-            updated_at,
-            spec,
-            is_paused_by_operator: false,
-            certification,
-        };
-        Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Absent }
-    };
-    let put_secret = |name: &str| {
-        let secret = Secret {
-            id: name.into(),
-            stack: Stack::DEFAULT,
-            version: 0,
-            kind: v1::SecretKind::Secret,
-            name: name.to_owned(),
-            labels: BTreeMap::new(),
-            created_at: Timestamp(1),
-            updated_at: Timestamp(1),
-            sequence: 1,
-            size: 1,
-            sealed: Sealed { key: String::new(), value: String::new() },
-        };
-        Change::PutSecret { secret: Box::new(secret), expected: Expected::Absent }
-    };
-    assert_eq!(allows_http(put_secret("users")), []);
-    assert_eq!(allows_http(put_ingress("site", "")), [Some(true)]);
-    assert_eq!(allows_http(put_ingress("admin", "users")), [Some(false)], "passwords would be readable");
-    assert_eq!(allows_http(put_secret("own")), [Some(false)]);
 }
 
 #[test]

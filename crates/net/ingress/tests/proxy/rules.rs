@@ -176,15 +176,15 @@ async fn containers_are_told_the_stripped_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_awaits_its_certificate_is_served_over_http_unless_it_has_a_login() {
+async fn a_host_that_awaits_its_certificate_is_not_served_over_http() {
     let (mut world, (server, _)) = (start().await, echo("127.0.0.1:0", 9).await);
     let made = rcgen::generate_simple_self_signed(vec!["a.example".to_owned()]).expect("a certificate");
     world.settings.secrets.insert("site".to_owned(), (made.cert.pem() + &made.signing_key.serialize_pem()).into());
-    for (host, users, status) in [("a.example", "", 308), ("b.example", "", 200), ("b.example", "users", 308)] {
+    for host in ["a.example", "b.example"] {
         let tls = Some(v1::IngressTls { secret_name: "site".to_owned(), auto_issue: true, ..Default::default() });
-        let spec = v1::IngressSpec { tls, basic_auth_secret: users.to_owned(), ..ingress(host, "/", server) };
+        let spec = v1::IngressSpec { tls, ..ingress(host, "/", server) };
         world.apply(vec![spec], vec![service("web", &[server])]).await;
         let answer = world.send(&GET.replace("a.example", host)).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host} {users}: {answer}");
+        assert!(answer.starts_with("HTTP/1.1 308"), "{host}: {answer}");
     }
 }
