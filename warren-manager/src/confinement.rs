@@ -9,6 +9,7 @@ mod denial;
 pub(crate) mod images;
 mod node_access;
 mod protected;
+mod temporary;
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
@@ -18,6 +19,7 @@ use warren_spec::Stack;
 pub(crate) use self::{
     denial::{Denial, check_stack},
     protected::Protected,
+    temporary::check_permanent,
 };
 use crate::{
     caller::Caller,
@@ -44,7 +46,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
     if Caller::is_current_a_page() && changes.iter().any(changes_ui) {
         return Err(Denial::new("the web UI cannot change its own stack: use the command line"));
     }
-    let Some(grant) = current() else { return Ok(()) };
+    let Some(grant) = current() else { return temporary::check(state, changes) };
     let review = |grant: &Grant| {
         let mut review = Review { grant, state, protected: BTreeMap::new() };
         changes.iter().try_for_each(|change| review.change(change))

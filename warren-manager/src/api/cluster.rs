@@ -17,6 +17,7 @@ use super::{Context, Error, pages::page};
 use crate::{
     access::signing::Signed,
     caller::Caller,
+    confinement,
     data::backup,
     ids::{NodeId, OperatorId},
     messages::convert,
@@ -268,6 +269,8 @@ impl cluster_server::Cluster for ClusterApi {
 
     async fn backup(&self, _request: Request<v1::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let state = self.0.store.read().await.map_err(super::status)?;
+        // It has the key of the CA.
+        confinement::check_permanent(&state, "download a backup").map_err(Error::from)?;
         log_disclosure("a backup was downloaded");
         let (vault, now) = (self.0.vault.clone(), self.0.environment.now());
         let made = tokio::task::spawn_blocking(move || backup::encode(&state, &vault, now)).await;

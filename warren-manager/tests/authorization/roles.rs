@@ -223,6 +223,37 @@ async fn a_reusable_token_and_its_certificates_work_until_they_expire() {
 }
 
 #[tokio::test]
+async fn a_temporary_admin_grants_no_access_but_can_take_it_away() {
+    let manager = Manager::start().await;
+    let token = manager.create_operator(json!({"name": "guest", "expiresIn": "3600s"})).await.expect("created");
+    let guest = manager.dial(&manager.use_token(&token).await.expect("admitted"));
+    let _ = manager.log_in_as("deployer", &["shop", "blog"]).await;
+    let operators = || OperatorsClient::new(guest.clone());
+    let update = async |request: Value| {
+        operators().update_operator(message::<v1::UpdateOperatorRequest>(request)).await.map(drop)
+    };
+    let join_token = async |role: v1::Role| {
+        let request = v1::GenerateJoinTokenRequest { role: role.into(), lifetime: None };
+        ClusterClient::new(guest.clone()).generate_join_token(request).await.map(drop)
+    };
+
+    for outcome in [
+        operators().create_operator(message::<v1::CreateOperatorRequest>(json!({"name": "heir"}))).await.map(drop),
+        join_token(v1::Role::Manager).await,
+        join_token(v1::Role::Worker).await,
+        ClusterClient::new(guest.clone()).backup(v1::BackupRequest::default()).await.map(drop),
+        update(json!({"operator": "guest", "expiresIn": "7200s"})).await,
+        update(json!({"operator": "deployer", "role": "OPERATOR_ROLE_ADMIN"})).await,
+        update(json!({"operator": "deployer", "stacks": ["shop", "billing"]})).await,
+        update(json!({"operator": "deployer", "role": "OPERATOR_ROLE_VIEWER", "allStacks": true})).await,
+    ] {
+        assert_status(&outcome.expect_err("refused"), Code::PermissionDenied, "your own access expires");
+    }
+    update(json!({"operator": "deployer", "role": "OPERATOR_ROLE_VIEWER", "stacks": ["shop"]})).await.expect("demoted");
+    manager.stop().await;
+}
+
+#[tokio::test]
 async fn invalid_and_unsupported_grants_create_no_operator() {
     let manager = Manager::start_as(16, |_, _, _| ()).await;
     for (mut request, why) in [
