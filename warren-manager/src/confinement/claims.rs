@@ -64,8 +64,9 @@ pub(super) fn check_ingress(state: &State, ingress: &Ingress) -> Result<(), Deni
     let v1::IngressSpec {
         rules,
         tcp,
-        // These refer to secrets and services of the stack.
+        // Judged by `check_passthrough`.
         tls: _,
+        // These refer to secrets and services of the stack.
         basic_auth_secret: _,
         forward_auth: _,
         // These concern only requests that its rules match.
@@ -99,6 +100,7 @@ pub(super) fn check_ingress(state: &State, ingress: &Ingress) -> Result<(), Deni
     for (i, rule) in rules.iter().enumerate() {
         check_host(state, stack, &rule.host).map_err(|denial| denial.at(format!("spec.rules[{i}].host")))?;
     }
+    check_passthrough(state, ingress).map_err(|denial| denial.at("spec.tls.passthrough"))?;
     if let Some(tcp) = tcp {
         let port = v1::Port { host_port: tcp.port, ..Default::default() };
         check_port(state, stack, &port).map_err(|denial| denial.at("spec.tcp.port"))?;
@@ -111,6 +113,20 @@ pub(super) fn check_ingress(state: &State, ingress: &Ingress) -> Result<(), Deni
         }
     }
     Ok(())
+}
+
+/// A browser sends the requests for all hosts of a certificate over one HTTP/2 connection (RFC 9113, 9.1.1). So a container
+/// that terminates TLS on the ingress's port can answer for the web UI and for other stacks, if its certificate covers them.
+fn check_passthrough(state: &State, ingress: &Ingress) -> Result<(), Denial> {
+    let passed_through = |ingress: &Ingress| match &ingress.spec.tls {
+        Some(tls) if tls.passthrough => ingress.hosts(),
+        _ => BTreeSet::new(),
+    };
+    let granted = state.ingress(&ingress.id).map(|known| passed_through(known)).unwrap_or_default();
+    if passed_through(ingress).is_subset(&granted) {
+        return Ok(());
+    }
+    Err(Denial::needs_admin("pass a host's TLS through to a container: use a TCP ingress with a port of its own"))
 }
 
 pub(super) fn check_certificate(state: &State, certificate: &TlsCertificate) -> Result<(), Denial> {

@@ -27,6 +27,21 @@ async fn a_deployer_cannot_take_hosts_of_others() {
 }
 
 #[tokio::test]
+async fn a_deployer_cannot_terminate_tls_on_the_port_of_the_ingress() {
+    let Cluster { admin, deployer, .. } = &Cluster::start().await;
+    deployer.apply("shop", &[service("web", json!({}))]).await.expect("applied");
+    let passing = |host: &str, port: u32| {
+        let rules = json!([{"host": host, "paths": [{"path": "/", "backend": {"serviceName": "web", "port": port}}]}]);
+        [json!({"ingress": {"name": "tls", "rules": rules, "tls": {"passthrough": true}}})]
+    };
+    assert_denied(deployer.apply("shop", &passing("a.example.com", 443)).await, "spec.tls.passthrough: only an admin");
+
+    admin.apply("shop", &passing("a.example.com", 443)).await.expect("applied");
+    deployer.apply("shop", &passing("a.example.com", 8443)).await.expect("a host that it was given");
+    assert_denied(deployer.apply("shop", &passing("b.example.com", 443)).await, "spec.tls.passthrough: only an admin");
+}
+
+#[tokio::test]
 async fn a_deployer_cannot_take_ports_of_nodes() {
     let Cluster { admin, deployer, .. } = &Cluster::start().await;
     let publishing = |port: u32, image: &str| {
