@@ -110,11 +110,14 @@ export function startSession(): void {
 }
 
 export async function signOut(): Promise<void> {
-  // If the gateway does not answer, forgetting the key is enough: the cookie is of no use without it.
-  const response = await fetchInSession("/session", { method: "DELETE" }).catch(() => undefined);
+  // The request outlives this tab. Before any answer, the key is forgotten: the cookie is of no use without it.
+  const request = fetchInSession("/session", { method: "DELETE", keepalive: true });
   localStorage.removeItem(KEY);
+  session.set({});
+
+  const response = await request.catch(() => undefined);
   const isOver = !isShared || response?.ok === true || response?.status === 401;
-  session.set(
-    isOver ? {} : { refusal: "this browser has forgotten the session, but no manager has confirmed its end" },
-  );
+  if (!isOver && session.value !== "open") {
+    session.set({ refusal: "this browser has forgotten the session, but no manager has confirmed its end" });
+  }
 }

@@ -102,6 +102,23 @@ scenario("the shared web UI", () => {
     excuse(/shop.example.com/);
   });
 
+  test("signing out does not wait for the managers", async () => {
+    const leaving = await phone((await warren("ui link")).trim());
+    await shows(leaving.getByRole("main"), "Services working");
+    const signal = (name: string) => cluster.machines.forEach(({ managerPid }) => process.kill(managerPid, name));
+    signal("SIGSTOP");
+    try {
+      await leaving.getByRole("button", { name: "Sign out" }).click();
+      assert.equal(await leaving.evaluate(() => localStorage.getItem("warren-session-key")), null);
+    } finally {
+      signal("SIGCONT");
+    }
+    await shows(leaving.getByRole("main"), "Sign in");
+    await leaving.context().close();
+    await eventually(() => warren("cluster health"));
+    excuse(/status of (401|503)/);
+  });
+
   test("a flood of sign-ins is refused, and writes nothing", async () => {
     const lastEntry = async () => (await json<{ lastLogIndex: string }>("cluster info")).lastLogIndex;
     const address = cluster.machines.at(-1)?.address;
@@ -138,6 +155,14 @@ scenario("the shared web UI", () => {
     const survivor = rootOn(cluster.machines.find((machine) => machine !== lost) ?? lost);
     await eventually(() => warren("operator rm ada", survivor));
     await shows(page.getByRole("main"), "Sign in");
+
+    await warren("ui link", survivor);
+    await assert.rejects(warren("ui enable --host warren.example.org", survivor), /not for warren.example.org/);
+    assert.notDeepEqual(await json("session ls", survivor), []);
+    await warren("ui enable --host other.example.com", survivor);
+    assert.deepEqual(await json("session ls", survivor), [], "sessions end with their host");
+
+    await warren("ui link", survivor);
     await warren("ui disable", survivor);
     assert.deepEqual(await json("session ls", survivor), []);
     excuse(/status of 40[14]/);

@@ -196,9 +196,10 @@ impl IngressRules<'_> {
             }
             return Ok(());
         }
-        if before.and_then(|before| before.tls.as_ref()) != Some(tls)
-            && let Some(secret) = state.secret_named(stack, v1::SecretKind::Secret, name)
-        {
+        let had_host = |before: &v1::IngressSpec, host: &str| before.rules.iter().any(|rule| rule.host == host);
+        let was_checked = before
+            .is_some_and(|before| before.tls == spec.tls && spec.rules.iter().all(|rule| had_host(before, &rule.host)));
+        if !was_checked && let Some(secret) = state.secret_named(stack, v1::SecretKind::Secret, name) {
             let now = self.0.environment.now();
             faults::certificate(&self.0.vault, secret, spec, now)
                 .map_err(|why| Invalid::new(FIELD, format!("{name:?}: {why}")))?;

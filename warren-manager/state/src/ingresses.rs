@@ -241,6 +241,9 @@ impl State {
             Some(known) => known.certification.restarted(),
             None => Certification::default(),
         };
+        if let Some(known) = &known {
+            self.leave_ui_host(known.spec.ui_host(), ingress.spec.ui_host());
+        }
         self.ingresses.put(Ingress { certification, ..ingress.clone() }, self.revision);
         self.shared_revision = self.revision;
         let verb = if known.is_some() { "updated" } else { "created" };
@@ -258,6 +261,7 @@ impl State {
 
     pub(super) fn delete_ingress(&mut self, id: &IngressId) -> Result<EventDraft, Rejection> {
         let known = self.ingresses.remove(id)?;
+        self.leave_ui_host(known.spec.ui_host(), None);
         self.shared_revision = self.revision;
         Ok(EventDraft::new("ingress.deleted", id, &known.spec.name, "").in_stack(&known.stack))
     }

@@ -12,7 +12,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, SessionKind};
 
-use super::{Ingress, Operator, Rejection, Sealed, State, Voucher, events::EventDraft};
+use super::{Ingress, Operator, Rejection, SCHEMA_21, Sealed, State, Voucher, events::EventDraft};
 use crate::{clock::Timestamp, ids::OperatorId};
 
 /// The most sessions of one name. A further one ends the oldest. Parallel pipelines of a branch share a name.
@@ -192,6 +192,17 @@ impl State {
         let session = self.operators.remove(id).ok()?;
         self.end_sessions_of(&Voucher::Operator(id.clone()));
         Some(EventDraft::new("session.ended", id, &session.name, ""))
+    }
+
+    /// Ends the sessions of pages if an ingress stops serving the web UI at its host. Browsers go on sending them to
+    /// whoever has that host next.
+    pub(super) fn leave_ui_host(&mut self, before: Option<&str>, after: Option<&str>) {
+        if before.is_none() || before == after || self.schema() < SCHEMA_21 {
+            return;
+        }
+        for id in Vec::from_iter(self.sessions().filter(|session| session.is_page()).map(|page| page.id.clone())) {
+            self.end_session(&id);
+        }
     }
 
     /// Ends the sessions that a voucher has opened, and the links of these.
