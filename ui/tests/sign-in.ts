@@ -12,7 +12,7 @@ import type { Page } from "playwright-core";
 
 import { counts, excuse, fits, isAccessible, scenario, shows } from "./harness/checks";
 import { cluster, eventually, execute, json, warren, type Identity } from "./harness/cluster";
-import { CLIENT_SECRET, enterName, ISSUER, pipelineToken, rotateKey, server } from "./harness/provider";
+import { CLIENT_SECRET, enterName, ISSUER, pipelineToken, rotateKey, server, userInfo } from "./harness/provider";
 import { CA, callFrom, enableUi, ORIGIN, phone, send } from "./harness/shared";
 import { FAULTS, openSite, untilSiteAnswers } from "./site";
 
@@ -100,6 +100,15 @@ scenario("single sign-on", () => {
     await shows(page.getByRole("alert"), "groups", "verified");
     assert.deepEqual(await sessions(), []);
     await close(page);
+  });
+
+  test("while the provider's UserInfo fails, so does the sign-in, with that cause", async () => {
+    userInfo.isDown = true;
+    const page = await signIn(ORIGIN, "dana");
+    await shows(page.getByRole("alert"), "/me: HTTP status 500").finally(() => (userInfo.isDown = false));
+    assert.deepEqual(await sessions(), []);
+    await close(page);
+    excuse(/status of 503/);
   });
 
   test("a response works only in the tab that has asked for it, only once, and leads to no other site", async () => {

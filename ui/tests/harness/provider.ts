@@ -44,6 +44,8 @@ function create() {
 
 let current = create();
 
+export const userInfo = { isDown: false };
+
 async function interact(request: IncomingMessage, response: ServerResponse): Promise<void> {
   const { provider } = current;
   const accountId = new URL(request.url ?? "", ISSUER).searchParams.get("name");
@@ -61,6 +63,10 @@ async function interact(request: IncomingMessage, response: ServerResponse): Pro
 }
 
 export const server = createServer({ cert: readFileSync(CERTIFICATE), key: readFileSync(KEY) }, (request, response) => {
+  if (userInfo.isDown && request.url === "/me") {
+    response.writeHead(500).end();
+    return;
+  }
   void (request.url?.startsWith("/interaction/") ? interact : current.provider.callback())(request, response);
 });
 await once(server.listen(PORT, cluster.router).unref(), "listening");

@@ -160,12 +160,10 @@ impl ProviderClient {
         let token = granted.id_token().ok_or_else(|| SsoError::Provider("it has sent no ID token".to_owned()))?;
         let mut claims = self.verify(&token.to_string(), client_id, Some(&nonce), now).await?;
 
-        // By the specification, the claims of scopes come from there. Without them, fewer rules match.
+        // By the specification, the claims of scopes come from there. Without them, a person would get a lower role, or
+        // another name.
         if let Some(url) = &document.userinfo_endpoint {
-            match self.get(url, Some(granted.access_token().secret())).await {
-                Ok(user_info) => merge(&mut claims, user_info),
-                Err(error) => tracing::warn!(%error, "cannot read UserInfo; using only the claims of the ID token"),
-            }
+            merge(&mut claims, self.get(url, Some(granted.access_token().secret())).await?)?;
         }
         Ok(claims)
     }
@@ -276,10 +274,10 @@ async fn send(http: reqwest::Client, request: HttpRequest) -> io::Result<HttpRes
     Ok(answer)
 }
 
-/// Adds the claims of UserInfo to those of an ID token, if they are about the same subject (OpenID Connect Core, 5.3.2).
-fn merge(claims: &mut Claims, mut user_info: Claims) {
+/// Adds the claims of UserInfo to those of an ID token. Both must be about the same subject (OpenID Connect Core, 5.3.2).
+fn merge(claims: &mut Claims, mut user_info: Claims) -> Result<(), SsoError> {
     if user_info.get("sub") != claims.get("sub") {
-        return;
+        return Err(SsoError::Provider("its UserInfo is about another subject than its ID token".to_owned()));
     }
     // An address and its verification must come from one source.
     match claims.get("email") {
@@ -290,6 +288,7 @@ fn merge(claims: &mut Claims, mut user_info: Claims) {
     for (name, value) in user_info {
         claims.entry(name).or_insert(value);
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -302,11 +301,12 @@ mod tests {
     fn user_info_adds_only_to_its_own_subject_and_verifies_only_its_own_address() {
         let merged = |token: Value, user_info: Value| {
             let mut claims = from_value(token).expect("an object");
-            merge(&mut claims, from_value(user_info).expect("an object"));
+            merge(&mut claims, from_value(user_info).expect("an object")).expect("the same subject");
             Value::from(claims)
         };
         let token = json!({"sub": "7", "email": "boss@example.com"});
-        assert_eq!(merged(token.clone(), json!({"sub": "8", "groups": ["ops"]})), token);
+        let mut claims = from_value(token.clone()).expect("an object");
+        assert!(merge(&mut claims, from_value(json!({"sub": "8", "groups": ["ops"]})).expect("an object")).is_err());
         assert_eq!(
             merged(token.clone(), json!({"sub": "7", "email": "me@example.com", "email_verified": true})),
             token

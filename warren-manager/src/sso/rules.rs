@@ -1,4 +1,4 @@
-//! Maps verified claims to a name and a grant. Conditions can only admit, so a claim that is missing never adds a right.
+//! Maps verified claims to a name and a grant. Conditions can only admit, so leaving out a claim that they name never adds a right.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,19 @@ use crate::state::{Grant, OperatorRole};
 /// The most characters of a name that are taken from a claim.
 const MAX_NAME: usize = 200;
 
+const GOOGLE: &str = "https://accounts.google.com";
+
+/// The events of GitHub Actions that anybody can cause in a public repository, and whose jobs run as its main branch.
+const EVENTS_OF_STRANGERS: [&str; 7] =
+    ["pull_request_target", "issue_comment", "issues", "discussion", "discussion_comment", "fork", "watch"];
+
 /// Why a condition does not hold.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mismatch<'a> {
     Missing(&'a str),
     Unverified,
+    ConsumerAccount,
+    EventOfStranger,
     OtherValue(&'a str),
 }
 
@@ -33,7 +41,9 @@ pub(crate) fn name(provider: &v1::IdentityProvider, claims: &Claims) -> String {
         Some(email) => plain(email),
         None => {
             let user = text("preferred_username").filter(|_| is_person).map(|user| plain(user) + "/");
-            format!("{}{}@{}", user.unwrap_or_default(), plain(text("sub").unwrap_or_default()), provider.name)
+            // Entra ID gives each client another `sub`, and the UI and the command line are two. Its `oid` is the same.
+            let subject = if is_person { text("oid").or(text("sub")) } else { text("sub") };
+            format!("{}{}@{}", user.unwrap_or_default(), plain(subject.unwrap_or_default()), provider.name)
         }
     }
 }
@@ -43,7 +53,8 @@ pub(crate) fn grant(provider: &v1::IdentityProvider, claims: &Claims) -> Result<
     let mut mismatches = BTreeSet::new();
     let mut granted = Vec::new();
     for rule in &provider.rules {
-        let unmet = Vec::from_iter(rule.conditions.iter().filter_map(|condition| check(condition, claims).err()));
+        let mut unmet = Vec::from_iter(rule.conditions.iter().filter_map(|condition| check(condition, claims).err()));
+        unmet.extend(check_implied(provider, rule, claims).err());
         if let Some(role) = OperatorRole::from_proto(rule.role()).filter(|_| unmet.is_empty()) {
             granted.push((role, &rule.stacks));
         }
@@ -69,6 +80,27 @@ fn check<'a>(condition: &'a v1::ClaimCondition, claims: &Claims) -> Result<(), M
         _ => values.contains(wanted),
     };
     if holds { Ok(()) } else { Err(Mismatch::OtherValue(claim)) }
+}
+
+/// Checks what the author of a rule means without saying it.
+fn check_implied(
+    provider: &v1::IdentityProvider,
+    rule: &v1::SignInRule,
+    claims: &Claims,
+) -> Result<(), Mismatch<'static>> {
+    // A consumer account keeps a verified address after its owner has left that domain. Only Workspace accounts have `hd`.
+    let admits_domain =
+        rule.conditions.iter().any(|condition| condition.claim == "email" && condition.value.starts_with("*@"));
+    if admits_domain && provider.issuer.trim_end_matches('/') == GOOGLE && !claims.contains_key("hd") {
+        return Err(Mismatch::ConsumerAccount);
+    }
+
+    let event = claims.get("event_name").and_then(Value::as_str).unwrap_or_default();
+    let names_event = rule.conditions.iter().any(|condition| condition.claim == "event_name");
+    if EVENTS_OF_STRANGERS.contains(&event) && !names_event {
+        return Err(Mismatch::EventOfStranger);
+    }
+    Ok(())
 }
 
 /// Returns the values of a claim as text. A name with dots is a path, unless a claim has just that name, like a URL.
@@ -109,6 +141,11 @@ impl Mismatch<'_> {
         match self {
             Self::Missing(claim) => format!("the provider has not sent the claim `{claim}`"),
             Self::Unverified => "the claim `email_verified` is not true".to_owned(),
+            Self::ConsumerAccount => "the account belongs to no Google Workspace: it has no claim `hd`".to_owned(),
+            Self::EventOfStranger => {
+                let event = values(claims, "event_name").unwrap_or_default().concat();
+                format!("anybody can cause the event {event}, so a rule must name it as `event_name`")
+            }
             Self::OtherValue(claim) => {
                 let mut own = values(claims, claim).unwrap_or_default();
                 own.truncate(MAX_SHOWN);
@@ -157,6 +194,43 @@ mod tests {
         );
         for email in ["ada@example.com.evil.org", "ada@notexample.com", "\"a@example.com\"@evil.org", "example.com"] {
             assert!(decide(json!({"email": email, "email_verified": true})).starts_with("no rule admits"), "{email}");
+        }
+    }
+
+    fn admits(issuer: &str, conditions: &[(&str, &str)], claims: &Value) -> bool {
+        let conditions =
+            Vec::from_iter(conditions.iter().map(|(claim, value)| json!({"claim": claim, "value": value})));
+        let rules = [json!({"role": "OPERATOR_ROLE_VIEWER", "conditions": conditions})];
+        let provider = from_value(json!({"issuer": issuer, "rules": rules})).expect("a provider");
+        grant(&provider, claims.as_object().expect("an object")).is_ok()
+    }
+
+    #[test]
+    fn a_domain_admits_no_consumer_account_of_google() {
+        let (google, domain) = ("https://accounts.google.com", [("email", "*@example.com")]);
+        let mut claims = json!({"email": "ada@example.com", "email_verified": true});
+        assert!(!admits(google, &domain, &claims));
+        assert!(admits(google, &[("email", "ada@example.com")], &claims));
+        assert!(admits("https://id.example.com", &domain, &claims));
+        claims["hd"] = json!("example.com");
+        assert!(admits(google, &domain, &claims));
+    }
+
+    #[test]
+    fn a_branch_admits_no_job_that_a_stranger_has_caused() {
+        let branch = [("repository", "acme/shop"), ("ref", "refs/heads/main")];
+        let job = |event: &str| json!({"repository": "acme/shop", "ref": "refs/heads/main", "event_name": event});
+        for (event, is_admitted) in [("push", true), ("pull_request_target", false), ("issue_comment", false)] {
+            assert_eq!(admits("", &branch, &job(event)), is_admitted, "{event}");
+            assert!(admits("", &[branch[0], branch[1], ("event_name", event)], &job(event)), "{event}");
+        }
+    }
+
+    #[test]
+    fn a_person_has_one_name_although_each_client_gets_another_subject() {
+        for subject in ["for-the-ui", "for-the-cli"] {
+            let claims = json!({"preferred_username": "ada", "sub": subject, "oid": "7"});
+            assert_eq!(name(&provider(), &from_value(claims).expect("an object")), "ada/7@sso");
         }
     }
 
