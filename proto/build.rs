@@ -105,7 +105,10 @@ fn methods(pool: &DescriptorPool) -> Result<String> {
             let is_unary = !method.is_client_streaming() && !method.is_server_streaming();
             let has_id = method.input().get_field_by_name("request_id").is_some();
             let repeatable = is_unary && (has_id || flag(&method.options(), "repeatable"));
-            let handling = format!("redact: {redact}, local: {local}, repeatable: {repeatable}");
+            let has_differences = has_differences(&method.output());
+            let handling = format!(
+                "redact: {redact}, has_differences: {has_differences}, local: {local}, repeatable: {repeatable}"
+            );
             let callers = format!("access: v1::Access::{access}, role: v1::OperatorRole::{role}");
             let code = format!("Method {{ path: {path:?}, {callers}, {handling} }},\n");
             methods.insert(path, code);
@@ -228,12 +231,20 @@ fn sensitive_paths(message: &MessageDescriptor) -> Vec<Vec<String>> {
     if message.name() == DIFFERENCE { vec![Vec::new()] } else { message.fields().flat_map(of_field).collect() }
 }
 
-/// Returns the type of a method's response, if viewers or the pages of the shared web UI may get it, and it needs redaction.
+/// Whether a message says, at any depth, how a spec has changed.
+fn has_differences(message: &MessageDescriptor) -> bool {
+    let mut within = message.fields().filter_map(|field| own_message(&field)).filter(|inner| inner != message);
+    message.name() == DIFFERENCE || within.any(|inner| has_differences(&inner))
+}
+
+/// Returns the type of a method's response, if it needs redaction: for viewers, for the pages of the shared web UI, or because
+/// it has differences.
 fn redacted_response(method: &MethodDescriptor) -> Option<MessageDescriptor> {
     let response = method.output();
     let is_shown = variant(method, "role")? == "Viewer" || ACTED_ON_BY_PAGES.contains(&method.parent_service().name());
     let is_own_secret = flag(&method.options(), "own_secret");
-    (is_shown && !is_own_secret && !sensitive_paths(&response).is_empty()).then_some(response)
+    ((is_shown || has_differences(&response)) && !is_own_secret && !sensitive_paths(&response).is_empty())
+        .then_some(response)
 }
 
 /// Returns the Rust code of the implementations of `Redact`, and of the paths of the sensitive fields of specs.

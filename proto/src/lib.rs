@@ -35,6 +35,8 @@ pub struct Method {
     pub role: v1::OperatorRole,
     /// Rewrites a response for a viewer; `None` if viewers may not call it, or its responses have nothing to hide.
     pub redact: Option<redaction::Redactor>,
+    /// Whether its responses are plans or histories, which say how specs change.
+    pub has_differences: bool,
     /// Whether each manager answers it from its own data.
     pub local: bool,
     /// Whether it is a change that a client may send again after a lost response.

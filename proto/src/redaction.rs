@@ -14,6 +14,9 @@ include!(concat!(env!("OUT_DIR"), "/redact.rs"));
 /// What a viewer reads in place of a value.
 pub const HIDDEN: &str = "(hidden)";
 
+/// The request header, of any value, that asks for the sensitive values in a plan or a history.
+pub const SHOW_VALUES: &str = "warren-show-values";
+
 /// Converts an encoded response to the one that a viewer gets.
 pub type Redactor = fn(&[u8]) -> Result<Vec<u8>, DecodeError>;
 
@@ -60,13 +63,6 @@ impl Redact for Vec<String> {
 }
 
 /// A difference is as sensitive as the field that its path leads to.
-impl v1::FieldChange {
-    /// Removes the values, if a viewer would not get them.
-    pub fn hide_sensitive_values(&mut self) {
-        self.redact();
-    }
-}
-
 impl Redact for v1::FieldChange {
     fn redact(&mut self) {
         let names: Vec<_> = self.field.split(['.', '[']).filter(|part| !part.ends_with(']')).collect();

@@ -52,6 +52,9 @@ pub(crate) struct ClientArguments {
     /// Stack to work in [default: default]
     #[arg(long, env = "WARREN_STACK", global = true, value_parser = stack_name, value_name = "NAME", hide_short_help = true, hide_long_help = true)]
     stack: Option<Stack>,
+    /// Show values that may be secret in plans and histories
+    #[arg(long, global = true, hide_short_help = true, hide_long_help = true)]
+    show_values: bool,
     /// Whether lists include all stacks.
     #[arg(skip)]
     all_stacks: bool,
@@ -143,6 +146,7 @@ impl ClientArguments {
             manager: value_of("--manager", "WARREN_MANAGER"),
             identity: value_of("--identity", "WARREN_IDENTITY").map(PathBuf::from),
             stack: value_of("--stack", "WARREN_STACK").and_then(|name| name.parse().ok()),
+            show_values: false,
             all_stacks: false,
             schema: Arc::default(),
         }

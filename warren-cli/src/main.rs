@@ -210,7 +210,8 @@ const GLOBAL_OPTIONS: &str = "\
 Global options:
   --stack NAME           Stack of the objects [env: WARREN_STACK] [default: default]
   --manager ADDRESS      Manager to connect to, unix:///PATH or HOST:PORT [env: WARREN_MANAGER] [default: from `warren login`, else this machine's manager]
-  --identity DIRECTORY   Certificate from `warren login` [env: WARREN_IDENTITY] [default: ~/.config/warren]";
+  --identity DIRECTORY   Certificate from `warren login` [env: WARREN_IDENTITY] [default: ~/.config/warren]
+  --show-values          Show values that may be secret, like those of variables, in plans and histories";
 
 /// [`Arguments`], with a help that groups the commands, and lists the global options in one line each.
 struct Program(Arguments);

@@ -169,7 +169,8 @@ fn assert_prints_what_the_release_did(released_schema: u32, further_commands: &[
             ["backup ls", "notifier ls", "secret ls", "stack history shop", "volume ls"].iter().chain(further_commands)
         {
             let before = json(released(&format!("printed/{}.json", command.replace(' ', "-"))));
-            let mut now = json(manager.warren_line(&format!("--stack shop {command} --format json")).succeeded());
+            let mut now =
+                json(manager.warren_line(&format!("--stack shop {command} --show-values --format json")).succeeded());
             if let ("backup ls", Value::Array(backups), Value::Array(stored)) = (*command, &mut now, &before) {
                 // The stored schedule has come due since, so the manager has begun a backup after those.
                 backups.truncate(stored.len());

@@ -25,14 +25,14 @@ RUN ["/bin/busybox", "--install", "-s", "/bin"]
 "#;
 
 /// A machine on which an operator has logged in.
-struct Machine<'a> {
+pub(super) struct Machine<'a> {
     world: &'a World,
     name: &'a str,
 }
 
 impl<'a> Machine<'a> {
     /// Runs the command that `warren operator create` has printed.
-    fn log_in(world: &'a World, name: &'a str, printed: &str) -> Result<Self, Output> {
+    pub(super) fn log_in(world: &'a World, name: &'a str, printed: &str) -> Result<Self, Output> {
         let login = printed.trim().replace("WARREN_LOGIN_TOKEN=", "login --token ").replace(" warren login", "");
         let machine = Self { world, name };
         let output = machine.warren_line(&login);

@@ -258,7 +258,7 @@ fn a_dry_run_shows_fields_and_effects_but_no_secret(shell: &Shell) {
     let before = state();
     shell.write("next.yaml", &(application().replace("slow", "fast") + &key("hunter2")));
     let plans = ["table", "json", "yaml"]
-        .map(|format| shell.ok(&format!("--stack prod apply -f next.yaml --dry-run --format {format}")));
+        .map(|format| shell.ok(&format!("--stack prod apply -f next.yaml --dry-run --show-values --format {format}")));
     assert_says(
         &plans[0],
         &[

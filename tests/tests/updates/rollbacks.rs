@@ -61,7 +61,7 @@ fn a_service_and_then_its_stack_return_with_their_secrets_and_configs() {
     apply_version(world, 2, &["web", "api", "added"].map(|name| service(name, "new", "")), WAIT);
     let api = until_seen(world, "api", &[NEW]);
     let changes = ["2 (current)", "root", "~ spec.env.MODE: old -> new", "~ spec.secrets[0].version: 1 -> 2"];
-    assert_says(&in_shop(world, "service history web"), &changes);
+    assert_says(&in_shop(world, "service history web --show-values"), &changes);
 
     assert_says(&in_shop(world, &format!("service rollback web {WAIT}")), &["web rolled back to revision 1"]);
     let web = until_seen(world, "web", &[OLD]);

@@ -6,11 +6,13 @@ use std::{
     io::{self, BufRead as _, BufReader, Seek as _, SeekFrom},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use tokio::sync::mpsc;
 use warren_findings::logs::Search;
+use warren_masking::Mask;
 use warren_proto::v1::LogLine;
 
 use super::{
@@ -42,6 +44,9 @@ pub(crate) struct Query {
     pub(crate) until: Option<SystemTime>,
     /// Returns only the lines that match, of which `tail` then counts.
     pub(crate) search: Option<Search>,
+    /// Set if the caller will hide secrets in the lines. They are then returned whole, and searched as they will be shown:
+    /// otherwise a search would confirm guesses.
+    pub(crate) mask: Option<Arc<Mask>>,
 }
 
 /// Lines that are sent together.
@@ -91,14 +96,18 @@ impl Reader {
 
     /// Returns a line, if the query asks for it.
     fn select(&self, time: SystemTime, mut line: LogLine) -> Option<LogLine> {
-        let Query { since, until, search, .. } = &self.query;
+        let Query { since, until, search, mask, .. } = &self.query;
         if since.is_some_and(|since| time < since) || until.is_some_and(|until| time >= until) {
             return None;
         }
         if let Some(search) = search {
             // The rest of an overlong line may not match, and the next match must not be taken for it.
             line.partial = false;
-            return search.matches(&line.text).then_some(line);
+            let matches = match mask {
+                Some(mask) => search.matches(&mask.apply(&line.text)),
+                None => search.matches(&line.text),
+            };
+            return matches.then_some(line);
         }
         Some(line)
     }
@@ -107,7 +116,8 @@ impl Reader {
     fn read_entry(&mut self) -> io::Result<bool> {
         let Some(file) = &mut self.file else { return Ok(false) };
         // While a line waits for its end, any entry may be a part of a match.
-        let search = self.query.search.as_ref().filter(|_| self.assembler.waiting_since().is_none());
+        let may_skip = self.assembler.waiting_since().is_none() && self.query.mask.is_none();
+        let search = self.query.search.as_ref().filter(|_| may_skip);
         loop {
             if let Some(search) = search
                 && self.entry.is_empty()
@@ -281,8 +291,8 @@ pub(crate) async fn read(
         let idle = batch.at_end && batch.lines.is_empty();
         if batch.at_end && !running {
             batch.lines.append(&mut reader.rest());
-        } else if idle && was_idle && query.search.is_none() {
-            // Send an incomplete line after a while: its end may take long. A search needs all of it.
+        } else if idle && was_idle && query.search.is_none() && query.mask.is_none() {
+            // Send an incomplete line after a while: its end may take long. A search and a mask need all of it.
             batch.lines.append(&mut reader.begun());
         }
         was_idle = idle;

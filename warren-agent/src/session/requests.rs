@@ -143,6 +143,7 @@ async fn upload_logs(
         since: request.since.and_then(time),
         until: request.until.and_then(time),
         search,
+        mask: None,
     };
     let (kept, service, id) = (logs.clone(), request.service_id, request.container_id);
     let waiting = id.clone();
@@ -167,17 +168,17 @@ async fn upload_logs(
         }
         for (container, slot) in wanted {
             let runs = || board.get(&container).is_some_and(|status| status.state() < v1::ContainerState::Complete);
-            let mask = match (masks.clone(), container.clone()) {
-                (Some(masks), id) => Some(Arc::new(blocking(move || masks.of_log(&id)).await)),
-                (None, _) => None,
-            };
+            let query = logs::Query { mask: mask_of(masks.as_ref(), &container).await, ..query.clone() };
             let (lines, mut waiting) = mpsc::channel(1);
             let directory = logs.directory(&container);
             let reading = logs::read(&directory, &query, runs, lines);
             let passing = async {
                 while let Some(mut lines) = waiting.recv().await {
-                    if let Some(mask) = &mask {
-                        lines = masked(lines, Arc::clone(mask)).await;
+                    // The container may have been given another secret meanwhile.
+                    let mask =
+                        if query.follow { mask_of(masks.as_ref(), &container).await } else { query.mask.clone() };
+                    if let Some(mask) = mask {
+                        lines = masked(lines, mask).await;
                     }
                     let container_id = container.clone();
                     let upload = v1::UploadLogsRequest { lines, container_id, slot, ..Default::default() };
@@ -198,6 +199,11 @@ async fn upload_logs(
         // The manager responds when it has received everything, or when its client has disconnected.
         _ = dispatcher.upload_logs(ReceiverStream::new(receiver)) => {}
     }
+}
+
+async fn mask_of(masks: Option<&Masks>, container: &str) -> Option<Arc<Mask>> {
+    let (masks, container) = (masks?.clone(), container.to_owned());
+    Some(Arc::new(blocking(move || masks.of_log(&container)).await))
 }
 
 /// Applies a mask on another thread: long lines take a while.

@@ -10,12 +10,12 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use tonic::{Code, Status, body::Body, codegen::Bytes, transport::Channel};
 use tower::{BoxError, Service, ServiceExt as _};
 use warren_backoff::Backoff;
-use warren_proto::{Method, details::Details, v1::Cause};
+use warren_proto::{Method, details::Details, redaction::SHOW_VALUES, v1::Cause};
 
 use super::ClientArguments;
 use crate::error::Error;
@@ -83,7 +83,10 @@ impl Service<Request<Body>> for Connection {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if self.client.show_values {
+            request.headers_mut().insert(SHOW_VALUES, HeaderValue::from_static("1"));
+        }
         let connection = self.clone();
         Box::pin(async move {
             match Method::of(request.uri().path()) {

@@ -35,6 +35,7 @@ use warren_proto::{
 };
 use warren_raft::Node;
 
+use super::disclosure;
 use crate::{
     caller::{Caller, REMOVED, ROOT, session_ended},
     clock::{Environment as _, System},
@@ -419,8 +420,7 @@ where
             if let Err(status) = granted.and_then(|_| authorize(&caller, path)) {
                 return Ok(status.into_http());
             }
-            let sees_values = caller.grant.role > OperatorRole::Viewer && !caller.is_page;
-            let redact = Method::of(path).filter(|_| !sees_values).and_then(|it| it.redact);
+            let redact = disclosure::redactor(&caller, path, request.headers());
             let (over, is_local) = (front.over(&caller, request.extensions(), path), is_local(path));
             let is_bulk = is_bulk(path);
             let answer = async {

@@ -16,7 +16,9 @@ use warren_spec::Stack;
 
 use super::{Context, Error};
 use crate::{
+    access::disclosure,
     agents::Relay,
+    caller::Caller,
     ids::{ContainerId, NodeId},
     lookup,
     messages::validate::Invalid,
@@ -97,10 +99,6 @@ fn selection(request: &v1::StreamLogsRequest) -> v1::LogRequest {
 }
 
 fn validate(request: &v1::StreamLogsRequest) -> Result<(), Invalid> {
-    if request.masked && request.follow {
-        // A line would be sent in parts, and a secret may change meanwhile.
-        return Err(Invalid::new("masked", "cannot be combined with follow"));
-    }
     if request.until.is_some() && request.follow {
         return Err(Invalid::new("until", "cannot be combined with follow"));
     }
@@ -375,9 +373,11 @@ impl logs_server::Logs for Logs {
         &self,
         request: Request<v1::StreamLogsRequest>,
     ) -> Result<Response<Self::StreamLogsStream>, Status> {
-        let request = request.into_inner();
+        let caller = Caller::of(&request)?.clone();
+        let mut request = request.into_inner();
         validate(&request).map_err(Error::from)?;
         let state = self.0.store.read().await.map_err(super::status)?;
+        request.masked |= disclosure::masks_logs(&caller, &state);
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let responses = Response::new(Box::pin(ReceiverStream::new(receiver)) as Self::StreamLogsStream);
         let whose = match (request.service.as_str(), request.container.as_str()) {

@@ -32,7 +32,7 @@ struct LiveRevision<'a> {
 impl<'a> Protected<'a> {
     /// Finds the services with access to their nodes, and those that share a volume or a network namespace with a
     /// protected one.
-    pub(super) fn of(state: &'a State, stack: &Stack) -> Self {
+    pub(crate) fn of(state: &'a State, stack: &Stack) -> Self {
         let (mut protected, mut left) = (Self::default(), live_revisions(state, stack));
         loop {
             let before = left.len();
@@ -47,6 +47,10 @@ impl<'a> Protected<'a> {
                 return protected;
             }
         }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.services.is_empty()
     }
 
     pub(crate) fn has_service(&self, id: &ServiceId) -> bool {

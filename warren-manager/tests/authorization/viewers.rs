@@ -53,7 +53,8 @@ fn objects(version: u32) -> Value {
 async fn read(channel: &Channel, path: &str, request: &[u8], shown: &str) -> String {
     let length = u32::try_from(request.len()).expect("short").to_be_bytes();
     let body = tonic::body::Body::new(Full::new(Bytes::from([&[0][..], &length, request].concat())));
-    let request = http::Request::post(path).header("content-type", "application/grpc").body(body).expect("valid");
+    let request = http::Request::post(path).header("content-type", "application/grpc");
+    let request = request.header("warren-show-values", "1").body(body).expect("valid");
     let (head, mut body) = channel.clone().oneshot(request).await.expect("answered").into_parts();
     let (mut status, mut text) = (Status::from_header_map(&head.headers), String::new());
     let is_endless = path.ends_with("/WatchContainers") || path.ends_with("/StreamStats");

@@ -13,10 +13,11 @@ use prost::Message as _;
 use tonic::{
     Code, Status,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    metadata::MetadataValue,
 };
 use tonic_web::GrpcWebLayer;
 use tower::{Layer as _, ServiceExt as _, service_fn};
-use warren_proto::{Method, pages::UPDATE_NODE, v1};
+use warren_proto::{Method, pages::UPDATE_NODE, redaction::SHOW_VALUES, v1};
 
 use crate::{
     sessions::Session,
@@ -92,7 +93,10 @@ async fn attempt(connection: Connection, method: &Method, message: Bytes) -> Res
     };
     client.ready().await.map_err(|error| failed(Status::from_error(error.into())))?;
     let path = PathAndQuery::from_static(method.path);
-    let response = client.server_streaming(tonic::Request::new(message), path, Verbatim).await.map_err(&failed)?;
+    let mut request = tonic::Request::new(message);
+    // A page conceals the values of variables until its user asks for them.
+    request.metadata_mut().insert(SHOW_VALUES, MetadataValue::from_static("1"));
+    let response = client.server_streaming(request, path, Verbatim).await.map_err(&failed)?;
     Ok(response.into_inner().map_err(failed).boxed())
 }
 

@@ -377,9 +377,7 @@ async fn apply(
         // Only a new commit resolves tags, and not those that the leader follows: it knows which digests have failed.
         let is_followed = |name: &String| request.services().any(|it| it.name == *name && it.follow_image.is_some());
         proto.resolve_images.retain(|name| course == Course::Deploy && !is_followed(name));
-        let mut plan = pipeline.apply(request, proto).await?;
-        // It is printed to a journal, or to the log of a pipeline.
-        plan.objects.iter_mut().flat_map(|object| &mut object.changes).for_each(v1::FieldChange::hide_sensitive_values);
+        let plan = pipeline.apply(request, proto).await?;
         Ok::<_, Error>(request.explain(plan))
     };
 

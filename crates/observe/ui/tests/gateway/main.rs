@@ -116,7 +116,7 @@ async fn the_manager_gets_the_message_and_no_header_of_the_browser() {
     let mut call = gateway.next_call().await;
     let mut names: Vec<_> = call.request.headers().keys().map(http::HeaderName::as_str).collect();
     names.sort_unstable();
-    assert_eq!(names, ["content-type", "te", "user-agent"]);
+    assert_eq!(names, ["content-type", "te", "user-agent", "warren-show-values"]);
     assert!(call.request.headers()["user-agent"].as_bytes().starts_with(b"tonic"));
     assert_eq!(call.request.uri().path(), READ);
     assert_eq!(call.request.body_mut().collect().await.expect("a body").to_bytes(), MESSAGE);
