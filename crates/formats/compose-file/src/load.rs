@@ -68,7 +68,10 @@ fn load_sources(sources: &[Source], layout: Layout, options: &Options, mut reade
     normalize(&mut root, &name, &variables, &mut reader)?;
 
     let (disabled, warnings) = (BTreeMap::new(), Vec::new());
-    let mut project = Project { name, directory, files, root, environment: variables, disabled, warnings };
+    let secrets = root.entries_of("secrets");
+    let secret_files = secrets.filter_map(|(_, secret)| Some(secret.get("file")?.as_path()?.to_owned())).collect();
+    let mut project =
+        Project { name, directory, files, root, environment: variables, disabled, secret_files, warnings };
     project.apply_profiles(options.asked_profiles(&project.environment), &options.services);
     consistency::check_services(&project)?;
     project.remove_unused();

@@ -27,6 +27,8 @@ pub struct Project {
     pub environment: BTreeMap<String, String>,
     /// The services that are not in an active profile, or not selected.
     pub disabled: BTreeMap<String, Node>,
+    /// The files of all secrets, also of those that no active service uses.
+    pub secret_files: BTreeSet<PathBuf>,
     /// What is valid, but probably not meant.
     pub warnings: Vec<Warning>,
 }

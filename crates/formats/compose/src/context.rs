@@ -66,7 +66,7 @@ impl<'a> Context<'a> {
             deployed: Deployed::new(&facts.deployed),
             relations: Relations::default(),
             root: Field::root(&project.root, journal),
-            needs: Needs::default(),
+            needs: Needs { withheld: project.secret_files.clone(), ..Needs::default() },
             output: Translation { stack: names::stack_name(&project.name), ..Default::default() },
             taken_names: service_names.values().cloned().collect(),
             service_names,

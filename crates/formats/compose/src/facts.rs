@@ -13,7 +13,9 @@ use warren_proto::v1;
 pub struct Needs {
     /// Absolute paths of the project that are mounted, each with the relative paths in it that are not sent.
     pub sources: BTreeMap<PathBuf, Vec<PathBuf>>,
-    /// Those that are listed as volumes. Only if one is a file, it is needed as a source.
+    /// The files of secrets, which are not sent with a directory that has them.
+    pub withheld: BTreeSet<PathBuf>,
+    /// The mounted paths that are listed as volumes. Only if one is a file, it is needed as a source.
     pub volumes: Vec<PathBuf>,
     /// Files of secrets and configs, each with whether it is a path of the project.
     pub values: BTreeMap<PathBuf, bool>,

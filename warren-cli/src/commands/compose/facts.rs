@@ -27,10 +27,12 @@ const MARKER_DEPTH: usize = 2;
 /// Reads the files that a project names. Also returns the packed ones, by digest.
 pub(super) fn read_files(project: &Path, needs: &Needs) -> (Facts, BTreeMap<String, Packed>) {
     let (mut facts, mut packed) = (Facts::default(), BTreeMap::new());
+    // A file that does not exist cannot be sent.
+    let secrets = Vec::from_iter(needs.withheld.iter().filter_map(|path| fs::canonicalize(path).ok()));
     let files = needs.volumes.iter().filter(|path| path.is_file()).map(|path| (path, &[][..]));
     for (path, covered) in needs.sources.iter().map(|(path, covered)| (path, &covered[..])).chain(files) {
-        let source =
-            source(project, path, covered, &mut packed).unwrap_or_else(|error| Source::Unusable(sentence(&error)));
+        let source = source(project, path, covered, &secrets, &mut packed)
+            .unwrap_or_else(|error| Source::Unusable(sentence(&error)));
         if matches!(source, Source::Directory { .. } | Source::Unusable(_)) {
             // A directory that is mounted itself is judged at that mount.
             let skip =
@@ -60,11 +62,12 @@ fn source(
     project: &Path,
     path: &Path,
     covered: &[PathBuf],
+    secrets: &[PathBuf],
     all: &mut BTreeMap<String, Packed>,
 ) -> Result<Source, FilesError> {
     let path = ProjectPath::resolve(project, path)?;
     let mut pack =
-        || path.pack(covered).map(|packed| all.entry(packed.digest.clone()).or_insert(packed).digest.clone());
+        || path.pack(covered, secrets).map(|packed| all.entry(packed.digest.clone()).or_insert(packed).digest.clone());
     Ok(match path.classify()? {
         SourceKind::File => Source::File { digest: pack()? },
         SourceKind::Directory => Source::Directory { digest: pack()? },

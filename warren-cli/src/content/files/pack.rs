@@ -40,11 +40,11 @@ enum PackKind {
 
 impl ProjectPath {
     /// Packs the file or directory, except for the paths in `covered`, which are relative to it and hidden by other
-    /// mounts.
-    pub(crate) fn pack(&self, covered: &[PathBuf]) -> Result<Packed, FilesError> {
+    /// mounts, and for the files of `secrets`, whose paths are absolute and have no links.
+    pub(crate) fn pack(&self, covered: &[PathBuf], secrets: &[PathBuf]) -> Result<Packed, FilesError> {
         let covered: Vec<_> = covered.iter().map(|path| self.path.join(path)).collect();
         let mut list = PackList::default();
-        self.list(&self.path, &covered, &mut list)?;
+        self.list(&self.path, &covered, secrets, &mut list)?;
         let PackList { entries, mut warnings, .. } = list;
         if let Some(more @ 1..) = warnings.len().checked_sub(MAX_WARNINGS) {
             warnings.truncate(MAX_WARNINGS);
@@ -61,7 +61,13 @@ impl ProjectPath {
         Ok(Packed { digest, blob, warnings })
     }
 
-    fn list(&self, path: &Path, covered: &[PathBuf], list: &mut PackList) -> Result<(), FilesError> {
+    fn list(
+        &self,
+        path: &Path,
+        covered: &[PathBuf],
+        secrets: &[PathBuf],
+        list: &mut PackList,
+    ) -> Result<(), FilesError> {
         let found = fs::symlink_metadata(path).map_err(self.unreadable(path))?;
         let kind = if found.is_file() {
             list.bytes += found.len();
@@ -92,8 +98,14 @@ impl ProjectPath {
             // It changes with every fetch, and may hold credentials.
             if child.ends_with(".git") {
                 list.warnings.push(format!("{} is left out: mount it separately if it is needed", self.shown(child)));
+            } else if secrets.contains(child) {
+                // Blobs are stored unencrypted.
+                list.warnings.push(format!(
+                    "{} is left out: it is a secret, which services get by `secrets`",
+                    self.shown(child)
+                ));
             } else {
-                self.list(child, covered, list)?;
+                self.list(child, covered, secrets, list)?;
             }
         }
         Ok(())

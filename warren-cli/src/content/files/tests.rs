@@ -39,7 +39,7 @@ impl Checkout {
     }
 
     fn pack(&self, path: &str) -> Result<Packed, FilesError> {
-        self.resolve(path)?.pack(&[])
+        self.resolve(path)?.pack(&[], &[])
     }
 
     fn refusal(&self, path: &str) -> String {
@@ -139,7 +139,7 @@ fn links_within_the_project_or_a_named_neighbour_are_kept() {
 fn git_sockets_and_covered_paths_are_left_out() {
     let checkout = Checkout::with(&[".git/HEAD", "a", "node_modules/b -> ../../elsewhere"]);
     let _socket = UnixListener::bind(checkout.at("s")).expect("bound");
-    let packed = checkout.resolve(".").and_then(|source| source.pack(&["node_modules".into()])).expect("packed");
+    let packed = checkout.resolve(".").and_then(|source| source.pack(&["node_modules".into()], &[])).expect("packed");
     assert_eq!(names(&packed), ["content", "content/a"]);
     assert_eq!(
         packed.warnings,
