@@ -3,7 +3,7 @@
 mod connection;
 pub(crate) mod login;
 
-use std::{env, path::PathBuf, sync::Arc};
+use std::{env, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use clap::Args;
 use tokio::sync::OnceCell;
@@ -212,6 +212,25 @@ impl ClientArguments {
     /// Returns whether managers are reached through the network, and not through a Unix socket.
     pub(crate) fn is_remote(&self) -> bool {
         self.given_socket().is_none() && matches!(self.identity().and_then(|path| Login::load(&path)), Ok(Some(_)))
+    }
+
+    /// Returns the address at which others are to log in. Behind a cloud's NAT, managers know only their private addresses,
+    /// so one by which this computer has reached them comes first.
+    pub(crate) fn login_address(&self, advertised: &[String]) -> String {
+        let reached = match self.manager.as_deref() {
+            Some(address) if address.starts_with("unix:") => Vec::new(),
+            Some(address) => vec![address.to_owned()],
+            None => match self.identity().and_then(|directory| Login::load(&directory)) {
+                Ok(Some(login)) => login.managers,
+                _ => Vec::new(),
+            },
+        };
+        // A tunnel leads nobody else there.
+        let is_tunnel = |address: &str| {
+            address.starts_with("localhost:") || address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback())
+        };
+        let other = reached.into_iter().find(|address| !advertised.contains(address) && !is_tunnel(address));
+        other.or_else(|| advertised.first().cloned()).unwrap_or_else(|| "HOST:7443".to_owned())
     }
 
     /// Returns the operator that a connection would be made as; `None` for a Unix socket.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod alone;
+mod behind_nat;
 pub(crate) mod conditions;
 mod faults;
 mod maintenance;

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use rand::seq::SliceRandom as _;
 use tonic::transport::Channel;
 use warren_pki::{Credentials, Dialer, Request, Token};
@@ -20,6 +21,9 @@ use crate::error::Error;
 pub(crate) const MANAGERS: &str = "managers.json";
 /// Interval for refreshing the list of managers and checking for a CA rotation.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
+/// How long one address is tried before the next is too. The order is random, and this lets it decide: otherwise the
+/// nearest manager would always answer first, even while it is cut off from the others.
+const HEAD_START: Duration = Duration::from_millis(20);
 
 /// The port on 127.0.0.1 to which an identity provider sends a browser back.
 pub(crate) const CALLBACK_PORT: u16 = 7481;
@@ -119,23 +123,35 @@ impl Login {
             None => self.managers.iter().map(String::as_str).collect(),
         };
         addresses.shuffle(&mut rand::rng());
-        let mut outcome = Err(Error::NoManagerKnown);
-        for address in addresses {
-            match Dialer::new(address, &self.credentials)?.connect().await {
+        let mut attempts = FuturesUnordered::new();
+        for (address, turn) in addresses.into_iter().zip(0..) {
+            let dialer = Dialer::new(address, &self.credentials)?;
+            attempts.push(async move {
+                if turn > 0 {
+                    tokio::time::sleep(HEAD_START * turn).await;
+                }
+                (address, dialer.connect().await)
+            });
+        }
+
+        // The first failure says the most: later ones are the timeouts of addresses that were never within reach.
+        let mut first_failure = None;
+        while let Some((address, attempt)) = attempts.next().await {
+            match attempt {
                 Ok(channel) => {
                     self.refresh(address, &channel).await;
                     return Ok(channel);
                 }
                 Err(error) => {
                     let (address, why) = (address.to_owned(), warren_pki::reason(&error));
-                    outcome = Err(match warren_pki::is_about_certificates(&error) {
+                    first_failure.get_or_insert(match warren_pki::is_about_certificates(&error) {
                         true => Error::CertificateNotTrusted { address, why },
                         false => Error::Unreachable { address, why },
                     });
                 }
             }
         }
-        outcome
+        Err(first_failure.unwrap_or(Error::NoManagerKnown))
     }
 
     /// Refreshes the list of managers and renews the certificate, at most once per [`ASK_AGAIN`] except during a CA

@@ -181,7 +181,7 @@ async fn create(arguments: CreateOperator, client: &ClientArguments) -> Result<(
         return Err(roles_unsupported());
     }
     if !output::print_structured(format.format, &made)? {
-        let manager = made.managers.first().map_or("HOST:7443", String::as_str);
+        let manager = client.login_address(&made.managers);
         // Other users of a machine can see the arguments of a command, but not its environment.
         say!("WARREN_LOGIN_TOKEN={} warren login {manager}", made.token);
     }

@@ -94,7 +94,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 if index > 0 {
                     say!("");
                 }
-                describe(provider, &settings);
+                describe(provider, &settings, client);
             }
         }
     }
@@ -140,12 +140,12 @@ async fn enable(arguments: ProviderArguments, client: &ClientArguments) -> Resul
     if settings.providers.iter().any(|known| known.name == name) {
         say!("if its settings have changed, its sessions have ended");
     }
-    output::fields(&usage(&request.provider.unwrap_or_default(), &settings));
+    output::fields(&usage(&request.provider.unwrap_or_default(), &settings, client));
     say!("only a sign-in can test its client and its rules: try one now");
     Ok(())
 }
 
-fn describe(provider: &v1::IdentityProvider, settings: &v1::GetSignInSettingsResponse) {
+fn describe(provider: &v1::IdentityProvider, settings: &v1::GetSignInSettingsResponse, client: &ClientArguments) {
     let mut fields = vec![("name", provider.name.clone()), ("issuer", provider.issuer.clone())];
     fields.push(match provider.client_id.as_str() {
         "" => ("audience", provider.audience.clone()),
@@ -154,13 +154,17 @@ fn describe(provider: &v1::IdentityProvider, settings: &v1::GetSignInSettingsRes
     fields.extend(provider.scopes.iter().map(|scope| ("scope", scope.clone())));
     fields.extend(provider.rules.iter().map(|rule| ("rule", rule::write(rule))));
     fields.push(("sessions last", warren_spec::coarse(warren_rollout::time::span(provider.session_ttl))));
-    fields.extend(usage(provider, settings));
+    fields.extend(usage(provider, settings, client));
     output::fields(&fields);
 }
 
 /// Returns what to register with a provider, and how to log in with it.
-fn usage(provider: &v1::IdentityProvider, settings: &v1::GetSignInSettingsResponse) -> Vec<(&'static str, String)> {
-    let manager = settings.managers.first().map_or("HOST:7443", String::as_str);
+fn usage(
+    provider: &v1::IdentityProvider,
+    settings: &v1::GetSignInSettingsResponse,
+    client: &ClientArguments,
+) -> Vec<(&'static str, String)> {
+    let manager = client.login_address(&settings.managers);
     let login = format!("warren login --sso --ca {} {manager}", settings.ca_fingerprint);
     if provider.client_id.is_empty() {
         return vec![("log in with", format!("WARREN_ID_TOKEN=... {login}"))];
