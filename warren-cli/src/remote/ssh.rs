@@ -10,7 +10,7 @@ use tokio::{io::AsyncWriteExt as _, process::Command};
 
 use crate::{
     error::Error,
-    output::{progress::TransferMeter, terminal},
+    output::{printable, progress::TransferMeter, terminal},
 };
 
 /// The exit code of `ssh` when it has no connection.
@@ -44,7 +44,8 @@ impl SshSession {
         // The connection outlives this command, and would keep a pipe open. So ssh itself says what is wrong.
         let mut first = session.ssh(&[], "true");
         let status = first.stdin(Stdio::null()).stdout(Stdio::null()).status().await;
-        if !status.map_err(|error| session.error(format!("cannot run ssh: {error}")))?.success() {
+        let status = status.map_err(|error| session.error(format!("cannot run ssh: {error}")))?;
+        if matches!(status.code(), Some(NO_CONNECTION) | None) {
             return Err(Error::NoSsh { destination: destination.to_owned() });
         }
         session.become_root().await?;
@@ -70,6 +71,12 @@ impl SshSession {
     /// Runs a script with these variables, and returns its output.
     pub(super) async fn run(&self, script: &str, variables: &[(&str, &str)]) -> Result<String, Error> {
         let output = self.exchange("sh", program(script, variables).as_bytes(), |_| {}).await?;
+        let greeting = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        let is_direct = matches!(self.privilege, Privilege::IsRoot) && output.status.code() != Some(NO_CONNECTION);
+        if is_direct && !greeting.is_empty() && !greeting.contains(BEGINNING) {
+            // Cloud images give root's keys a fixed command, which names the user to log in as.
+            return Err(self.error(format!("it runs no command for this user, and says: {}", printable(&greeting))));
+        }
         let printed = self.printed(output)?;
         Ok(printed.split_once(BEGINNING).map_or("", |(_, own)| own.trim()).to_owned())
     }

@@ -2,7 +2,7 @@
 # Starts Warren's $units, now and at each boot. It runs as root on a machine that Warren is installed on.
 set -eu
 
-# This fails if the machine's C library is older than that of the package.
+# This fails if Warren was installed by hand, and the machine's C library is too old for it.
 warren --version
 for program in containerd nft; do
     if ! command -v "$program"; then

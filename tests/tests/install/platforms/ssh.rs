@@ -177,6 +177,12 @@ fn a_machine_is_checked_first_and_a_command_that_failed_can_be_repeated() {
         machine.run(&format!("nft 'table inet closed {{ {chain}; }}'"));
     };
 
+    // As cloud-init writes root's keys.
+    let greeting = r#"command="echo Please login as the user ubuntu; exit 142""#;
+    first.run(&format!("cp /etc/ssh/keys /keys; sed -i 's/^/{greeting} /' /etc/ssh/keys"));
+    assert!(error(laptop.warren_line(&init), 1).contains("says: Please login as the user ubuntu"));
+    first.run("cp /keys /etc/ssh/keys");
+
     first.run("systemd-run --unit other busybox httpd -f -p 7443; ip route add 10.128.0.0/20 dev wire");
     first.retry("ss --listening --tcp --numeric | grep :7443");
     let damaged = laptop.world.path("damaged");

@@ -50,8 +50,13 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if info.schema < SCHEMA {
         return Err(Error::Usage("cannot add a node until all managers run this version".to_owned()));
     }
-    // Only admins may, so others are refused before a machine is changed.
+    // Only permanent admins may, so others are refused before a machine is changed.
     client.cluster().await?.list_join_tokens(v1::ListJoinTokensRequest::default()).await?;
+    if client.operators().await?.get_caller(v1::GetCallerRequest {}).await?.get_ref().expires_at.is_some() {
+        return Err(Error::Usage(
+            "your own access expires, so you cannot add a node: ask a permanent admin".to_owned(),
+        ));
+    }
     let nodes = node::list(client).await?;
 
     let addresses: Vec<_> = info.managers.iter().map(|manager| manager.address.clone()).collect();
