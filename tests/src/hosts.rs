@@ -12,12 +12,12 @@ pub struct Hosts {
     names: Vec<String>,
 }
 
-fn ip(arguments: &str) {
+pub(crate) fn ip(arguments: &str) {
     let _ = run("ip", &arguments.split(' ').collect::<Vec<_>>()).succeeded();
 }
 
 /// Bridge of the connected machines, and bridge of those that are cut off.
-const NETWORK: &str = "together";
+pub(crate) const NETWORK: &str = "together";
 const ELSEWHERE: &str = "elsewhere";
 
 impl Hosts {

@@ -113,13 +113,20 @@ impl Site {
 
     /// Starts managers and agents, forms the cluster with the guide's commands, and waits until all nodes are ready.
     #[must_use]
-    pub fn and_cluster(mut self) -> Self {
+    pub fn and_cluster(self) -> Self {
+        self.and_cluster_with(&[])
+    }
+
+    /// Like [`Self::and_cluster`], with options for `cluster init`.
+    #[must_use]
+    pub fn and_cluster_with(mut self, options: &[&str]) -> Self {
         (0..self.managers.len()).for_each(|at| self.start(at, Daemon::Manager));
         (0..self.machines.len()).for_each(|at| self.start(at, Daemon::Agent));
         for manager in &self.managers {
             until("the manager waits for a cluster", || warren_manager::socket_of(&manager.directory.join("manager")));
         }
-        let (for_managers, for_workers) = tokens(&self.cluster(0, &["init", "--wait", "--timeout", "300"]).succeeded());
+        let init = [&["init", "--wait", "--timeout", "300"], options].concat();
+        let (for_managers, for_workers) = tokens(&self.cluster(0, &init).succeeded());
         for at in 1..self.machines.len() {
             let token = if at < self.managers.len() { &for_managers } else { &for_workers };
             let join = ["join", "--token", token, &self.managers[0].address(), "--wait", "--timeout", "300"];

@@ -210,9 +210,9 @@ pub struct NodeArguments {
     /// Address at which other nodes reach this one [default: the source address of the default route]
     #[arg(long, env = "WARREN_ADVERTISE_ADDR")]
     pub advertise_addr: Option<IpAddr>,
-    /// Overlay between nodes; must be the same on all nodes.
-    #[arg(long, env = "WARREN_OVERLAY", value_enum, default_value_t)]
-    pub overlay: network::OverlayKind,
+    /// Overlay of a cluster that `warren up` creates, and of one from before 0.4.0 until `warren cluster update` sets it.
+    #[arg(long, env = "WARREN_OVERLAY", value_enum)]
+    pub overlay: Option<network::OverlayKind>,
     /// Cluster endpoints that containers may connect to, comma-separated: managers (the managers' API), metrics (of
     /// managers and agents), or the word `nothing`.
     #[arg(

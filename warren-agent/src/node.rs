@@ -93,8 +93,8 @@ impl Hostname {
     }
 }
 
-/// Describes this node for its registration, but for hostname and address, which change. With a WireGuard key, traffic
-/// between nodes is encrypted. Memory is what the kernel manages; cores are those that this process may use.
+/// Describes this node for its registration, but for hostname and address, which change. Memory is what the kernel
+/// manages; cores are those that this process may use. It has a WireGuard key if the agent is set to use that overlay.
 #[must_use]
 pub fn describe(
     labels: BTreeMap<String, String>,
@@ -113,6 +113,7 @@ pub fn describe(
         probes: Some(probes),
         address: String::new(),
         wireguard_public_key: wireguard_public_key.unwrap_or_default(),
+        public_address: String::new(),
     }
 }
 

@@ -12,7 +12,12 @@ mod schedule;
 mod sent;
 mod usage;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use prost::Message as _;
 use tokio::{
@@ -26,7 +31,7 @@ use warren_backoff::{Backoff, with_jitter};
 use warren_proto::v1::{
     self, agent_message, cluster_client::ClusterClient, dispatcher_client::DispatcherClient, manager_message,
 };
-use warren_telemetry::{Series, Source};
+use warren_telemetry::{Series, Source, is_private};
 
 use crate::{
     backups::Backups,
@@ -454,7 +459,17 @@ impl Session<'_> {
         if tokio::time::timeout(LOCAL_TIMEOUT, has_left).await == Ok(true) {
             return Err(Ended::Left);
         }
-        let moves = self.options.managers.learn(self.manager, info.get_ref());
+        let mut is_outside = false;
+        if let Some(advertised) = private_address(info.get_ref()) {
+            // A guess could replace the only address that works.
+            let Ok(Ok(public)) = tokio::time::timeout(REQUEST_TIMEOUT, self.manager.outer_address(advertised)).await
+            else {
+                return Ok(());
+            };
+            self.options.directory.set_public_manager(advertised, public);
+            is_outside = public.is_some();
+        }
+        let moves = self.options.managers.learn(self.manager, info.get_ref(), is_outside);
         self.set_managers(info.into_inner().managers);
         self.options.managers.registered();
         if moves { Err(Ended::Moves) } else { Ok(()) }
@@ -493,6 +508,13 @@ impl Session<'_> {
         let read = move || sources.iter().flat_map(|source| source.collect()).collect();
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
+}
+
+/// Returns the address of the manager that has answered, if it advertises a private one.
+fn private_address(info: &v1::GetClusterInfoResponse) -> Option<IpAddr> {
+    let answering = info.managers.iter().find(|manager| manager.id == info.manager_id)?;
+    let advertised: SocketAddr = answering.address.parse().ok()?;
+    Some(advertised.ip()).filter(|address| is_private(*address))
 }
 
 /// Splits statuses into messages that managers accept: after a reconnect all of them are sent at once, and each may

@@ -136,7 +136,7 @@ impl Caller {
     }
 
     /// Returns the client's IP address; `None` at a socket.
-    fn ip(&self) -> Option<IpAddr> {
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
         self.address.parse().ok().map(|address: SocketAddr| address.ip().to_canonical())
     }
 

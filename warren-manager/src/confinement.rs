@@ -171,6 +171,7 @@ impl<'a> Review<'a> {
 
             Change::CreateCluster(_)
             | Change::RaiseSchema(_)
+            | Change::SetOverlay(_)
             | Change::SetLock(_)
             | Change::BeginRotation(_)
             | Change::AdvanceRotation { .. }

@@ -440,7 +440,8 @@ async fn create_cluster(
     let id = founding.cluster_id.unwrap_or_else(|| ids::NodeId::generate(environment).to_string());
     let network = founding.networks.complete(ClusterNetwork::of_random(environment.random()))?;
     let authority = founding.authority;
-    let cluster = Cluster { id, created_at: now, network, authority, lock: None, rotation: None };
+    let overlay = (schema >= crate::state::SCHEMA_21).then_some(founding.overlay);
+    let cluster = Cluster { id, created_at: now, network, authority, lock: None, rotation: None, overlay };
     let mut changes = vec![Change::RaiseSchema(schema), Change::CreateCluster(Box::new(cluster))];
     let founder = Manager { id: manager, hostname: founding.hostname, created_at: now, voter: true };
     changes.push(Change::AdmitManager(founder));

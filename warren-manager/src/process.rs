@@ -96,6 +96,8 @@ pub struct Options {
     pub blobs: BlobOptions,
     /// The ACME server for the certificates of ingresses.
     pub acme: acme::Options,
+    /// Overlay of a cluster that `bootstrap` creates.
+    pub overlay: crate::state::Overlay,
     /// Networks of a new cluster.
     pub networks: Networks,
     /// How metrics are served and exported.
@@ -458,7 +460,7 @@ async fn wait_for_identity(
             return Ok(Some(identity));
         }
         if options.bootstrap {
-            formation::init(&options.data_dir, &options.hostname)?;
+            formation::init(&options.data_dir, &options.hostname, options.overlay)?;
             continue;
         }
         if waiting.is_none() {

@@ -49,6 +49,7 @@ impl Manager {
             policy: Policy::default(),
             acme: acme::Options::default(),
             blobs: BlobOptions::default(),
+            overlay: Default::default(),
             networks: Networks::default(),
             registries: warren_registry::Options::default(),
             telemetry: warren_telemetry::Options::default(),
@@ -261,7 +262,8 @@ impl Agent {
             resources: Some(v1::ResourceAmounts { cpu_millis: 1000, memory_bytes: 1 << 30 }),
             ..Default::default()
         };
-        let request = v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description) };
+        let request =
+            v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description), ..Default::default() };
         NodesClient::new(manager.channel.clone()).register_node(request).await.expect("registered");
         let (sender, outgoing) = tokio::sync::mpsc::channel(16);
         let hello = v1::Hello { node_id: id.to_owned(), boot_id: "b".to_owned(), ..Default::default() };
@@ -507,7 +509,8 @@ async fn implausible_node_descriptions_are_rejected() {
         ..Default::default()
     };
     let register = async |id: &str, description: v1::NodeDescription| {
-        let request = v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description) };
+        let request =
+            v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description), ..Default::default() };
         NodesClient::new(manager.channel.clone()).register_node(request).await
     };
     let own = register("node1", described("one")).await.expect("registered").into_inner();

@@ -60,7 +60,7 @@ impl Manager {
     async fn start_as(schema: u32, before: impl FnOnce(&Path, &Authority, &str)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path().join("data");
-        let founded = formation::init(&data_dir, "here").expect("founded");
+        let founded = formation::init(&data_dir, "here", Default::default()).expect("founded");
         let authority = authority(&data_dir, &founded.cluster_id);
         before(&data_dir, &authority, &founded.cluster_id);
         Self::serve(directory, founded.worker_token, authority, founded.cluster_id, schema).await
@@ -95,6 +95,7 @@ impl Manager {
             policy: Policy::default(),
             acme: acme::Options::default(),
             blobs: BlobOptions::default(),
+            overlay: Default::default(),
             networks: Networks::default(),
             registries: warren_registry::Options::default(),
             telemetry: warren_telemetry::Options::default(),
@@ -348,7 +349,11 @@ async fn a_node_acts_only_for_itself_until_removed() {
     let channel = manager.dial(&worker);
     let register = async |channel: &Channel, node_id: &str| {
         let description = v1::NodeDescription { hostname: "host".to_owned(), ..Default::default() };
-        let request = v1::RegisterNodeRequest { node_id: node_id.to_owned(), description: Some(description) };
+        let request = v1::RegisterNodeRequest {
+            node_id: node_id.to_owned(),
+            description: Some(description),
+            ..Default::default()
+        };
         NodesClient::new(channel.clone()).register_node(request).await.map(drop)
     };
     let session = async |channel: &Channel, node_id: &str| {

@@ -236,7 +236,8 @@ pub(crate) async fn agent(routes: Direct, id: &'static str) {
         resources: Some(v1::ResourceAmounts { cpu_millis: 8000, memory_bytes: 1 << 34 }),
         ..Default::default()
     };
-    let request = v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description) };
+    let request =
+        v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description), ..Default::default() };
     NodesClient::new(routes.clone()).register_node(request).await.expect("registered");
     let (sender, outgoing) = tokio::sync::mpsc::channel(100);
     let send = async |message| sender.send(v1::AgentMessage { message: Some(message) }).await;

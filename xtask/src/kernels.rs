@@ -226,7 +226,7 @@ const SUITES: [Suite; 18] = [
     Suite { name: "containers::spec", tests: Tests::Only(&["limits_and_reservations"]) },
     Suite { name: "monitoring::stats", tests: Tests::Only(&["container_stats"]) },
     // Uses the kernel's WireGuard.
-    Suite { name: "networking::connectivity", tests: Tests::Only(&["can_be_encrypted"]) },
+    Suite { name: "networking::connectivity", tests: Tests::Only(&["is_encrypted"]) },
     // Uses the kernel's NFS server.
     Suite { name: "containers::volumes", tests: Tests::Only(&["nfs_export"]) },
 ];

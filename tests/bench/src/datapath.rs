@@ -18,7 +18,9 @@ pub(crate) const SECTION: Section = Section {
     measure,
     programs: &["containerd", "dockerd", "nginx", "wrk", "curl", "perf", "tc"],
     keys: &["datapath"],
-    headline: Some("request rate between containers, with all probes and kept connections: on one node; on two"),
+    headline: Some(
+        "request rate between containers, with all probes and kept connections: on one node; on two, with VXLAN",
+    ),
 };
 
 /// Many short ones, because a virtual machine's speed changes from second to second.

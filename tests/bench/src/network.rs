@@ -65,7 +65,7 @@ fn measure() -> Report {
         run_dir: world.path("netns"),
         data_dir: world.path("network"),
         address: None,
-        overlay: OverlayKind::Vxlan,
+        overlay: Some(OverlayKind::Vxlan),
         domain: "warren".to_owned(),
         reach: Vec::new(),
         metrics_port: 9465,

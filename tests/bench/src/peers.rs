@@ -23,7 +23,7 @@ const CONNECTIONS: usize = 400;
 const IDLE: Duration = Duration::from_secs(20);
 
 pub(crate) fn measure() -> [Table; 2] {
-    let site = Site::of_three("bench-peers");
+    let site = Site::new("bench-peers", 3, 0).and_cluster_with(&["--overlay=vxlan"]);
     // The outages of several rounds may add up until the node is down. Its replica must stay.
     let server = Server { more: "  lostAfter: 10m\n", ..Server::new(3) };
     let _ = site.world.apply(&server.manifest(), &["--wait"]).succeeded();

@@ -82,12 +82,12 @@ fn an_overlay_that_loses_all_or_large_packets_is_named() {
             .expect("writable");
         let _ = run("nft", &["-f", &file.display().to_string()]).succeeded();
     };
-    load("udp dport 4789 drop");
-    wait_for(&world, "containers on node-2 cannot reach those on node-1: 4789/udp does not pass");
-    wait_for(&world, "on node-1, put `udp dport 4789 accept` first in chain input");
+    load("udp dport 51820 drop");
+    wait_for(&world, "containers on node-2 cannot reach those on node-1: 51820/udp does not pass");
+    wait_for(&world, "on node-1, put `udp dport 51820 accept` first in chain input");
     until("health fails", || (world.warren_line("cluster health").code == 1).then_some(()));
 
-    load("udp dport 4789 meta length > 1400 drop");
+    load("udp dport 51820 meta length > 1400 drop");
     wait_for(&world, "packets of 1500 bytes are lost");
     load("");
     until("it is healthy", || (world.warren_line("cluster health").code == 0).then_some(()));

@@ -168,6 +168,7 @@ fn reach_each_other(world: &World, web: &[Inside]) {
 #[test]
 fn containers_of_two_nodes_reach_each_other() {
     let (world, other, second) = start_two_nodes("overlay", &[]);
+    let _ = world.warren_line("cluster update --overlay vxlan").succeeded();
     let mut second = Some(second);
     let web = servers(&world, "web", 2, &["--endpoint-mode", "vip"]);
     let single = servers(&world, "single", 1, &["--publish", "8080:80"]);
@@ -231,15 +232,13 @@ fn containers_of_two_nodes_reach_each_other() {
     let tracked = fs::read_to_string("/proc/thread-self/net/nf_conntrack").expect("readable");
     let outer = tracked.lines().filter(|line| line.contains(" dport=4789 ")).count();
     assert!((100..=512).contains(&outer), "{outer} entries");
-    // The routes to a removed node are deleted.
-    let routes = || run("ip", &["route", "show", "dev", "warren-vxlan"]).succeeded();
-    assert_eq!(routes().lines().count(), 1, "{}", routes());
+    // A single node needs no overlay.
+    let has_link = || run("ip", &["link", "show", "warren-vxlan"]).code == 0;
+    assert!(has_link());
     let _ = world.warren(&["service", "rm", "web", "single", "--wait"]).succeeded();
     let _ = second.terminate();
     until("the node is removed", || (world.warren(&["node", "rm", "node-2"]).code == 0).then_some(()));
-    until("its route is gone", || routes().is_empty().then_some(()));
-    assert_eq!(run("bridge", &["fdb", "show", "dev", "warren-vxlan"]).succeeded(), "");
-    assert_eq!(run("ip", &["neighbour", "show", "dev", "warren-vxlan"]).succeeded(), "");
+    until("the link is gone", || (!has_link()).then_some(()));
 }
 
 /// Counts packets received on the link since the rules were loaded:
@@ -262,9 +261,8 @@ fn counted(what: &str) -> u64 {
 }
 
 #[test]
-fn traffic_between_nodes_can_be_encrypted() {
-    let encrypted = ["--overlay", "wireguard"];
-    let (world, other, second) = start_two_nodes("encrypted", &encrypted);
+fn traffic_between_nodes_is_encrypted() {
+    let (world, other, second) = start_two_nodes("encrypted", &[]);
     let rules = world.path("watch.nft");
     fs::write(&rules, WATCH).expect("writable");
     let _ = run("nft", &["-f", &rules.to_string_lossy()]).succeeded();
@@ -285,7 +283,8 @@ fn traffic_between_nodes_can_be_encrypted() {
     assert_eq!(fs::metadata(&key).expect("a file").permissions().mode() & 0o777, 0o600);
     second.kill();
     assert_eq!(fetch_inside(&web[0], &web[1].addresses[0]), hostname(&web[1]), "also while the agent is away");
-    let second = start_second_agent(&world, &other, &encrypted);
+    // The cluster's overlay applies, whatever an agent is set to.
+    let _second = start_second_agent(&world, &other, &["--overlay", "vxlan"]);
     wait_both_ready(&world);
     reach_each_other(&world, &web);
     // A deleted link is created again.
@@ -295,15 +294,7 @@ fn traffic_between_nodes_can_be_encrypted() {
     let _ = run("ip", &["link", "delete", &link]).succeeded();
     reach_each_other(&world, &web);
     assert_eq!(fs::read_to_string(&key).expect("a key"), before);
-    // Traffic to a node without encryption is not sent unencrypted instead.
-    let _ = second.terminate();
-    let _third = start_second_agent(&world, &other, &[]);
-    until("it has another way", || {
-        let node = world.warren(&["node", "inspect", "node-2", "--format", "json"]).succeeded();
-        (!node.contains("wireguardPublicKey")).then_some(())
-    });
-    until("there is no way to it", || fetch_inside(&web[0], &web[1].addresses[0]).is_empty().then_some(()));
-    assert_eq!([counted("plain"), counted("plain 6")], [0, 0]);
+    assert_eq!([counted("vxlan"), counted("plain"), counted("plain 6")], [0, 0, 0]);
 }
 
 #[test]

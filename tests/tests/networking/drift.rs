@@ -198,7 +198,7 @@ fn ports_used_by_the_node_are_not_published() {
         (created.code == 2).then(|| created.failed(2))
     });
     assert!(refused.contains("--publish: ") && refused.contains("node-1 listens on 8088/tcp"), "{refused}");
-    for port in ["9465", "4789/udp", &world.manager_port.to_string(), &world.api_port.to_string()] {
+    for port in ["9465", &world.manager_port.to_string(), &world.api_port.to_string()] {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         let published = format!("{number}:80/{protocol}");
         let arguments = ["service", "create", "own", "--image", image_name(), "--publish", &published];

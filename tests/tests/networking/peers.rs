@@ -92,9 +92,7 @@ fn a_silent_machine_is_ejected_without_a_manager() {
 }
 
 fn traffic_follows_a_new_address(overlay: &str) {
-    let mut site = Site::new(overlay, 1, 1);
-    site.agent_arguments = vec![format!("--overlay={overlay}")];
-    let mut site = site.and_cluster();
+    let mut site = Site::new(overlay, 1, 1).and_cluster_with(&["--overlay", overlay]);
     let port = serve_everywhere(&site);
     let containers = site.machines[1].tasks();
     site.renumber(1);

@@ -231,7 +231,7 @@ fn a_connection_to_a_lost_machine_loses_the_shortcut_with_its_translation() {
 
 #[test]
 fn ten_gigabytes_arrive_intact_between_nodes_with_a_small_mtu_and_loss() {
-    let site = Site::new("shortcut-nodes", 1, 1).and_cluster();
+    let site = Site::new("shortcut-nodes", 1, 1).and_cluster_with(&["--overlay=vxlan"]);
     let [first, second] = [0, 1].map(|at| format!("node.hostname=={}", Site::hostname(at)));
     let pair = Pair::new(&site.world, [&["--constraint", &first], &["--constraint", &second]]);
     let packets_at = |at: usize| site.inside(at, || packets(&site.machines[at]));

@@ -51,9 +51,7 @@ fn wait_until_open(client: &Attachment, server: &Attachment, is_open: bool) {
 
 #[test]
 fn stacks_are_isolated_on_and_across_nodes_unless_allowed() {
-    // The other tests use VXLAN.
-    let overlay = ["--overlay", "wireguard"];
-    let (mut world, other, _second) = start_two_nodes("isolation", &overlay);
+    let (mut world, other, _second) = start_two_nodes("isolation", &[]);
     unlimit_icmp();
     inside(&Path::new("/run/netns").join(other.name()), unlimit_icmp);
     let node = Attachment { namespace: "/proc/thread-self/ns/net".into(), addresses: Vec::new() };
@@ -123,7 +121,7 @@ fn stacks_are_isolated_on_and_across_nodes_unless_allowed() {
     let flush = || drop(run("nft", &["flush", "chain", "inet", "warren", "isolation"]).succeeded());
     flush();
     assert_eq!([reaches(&staging, &prod), reaches(&staging, &db)], [true, false], "the other node still refuses");
-    world.start_agent(&[&["--advertise-addr", ExternalHost::HERE], &overlay[..]].concat());
+    world.start_agent(&["--advertise-addr", ExternalHost::HERE]);
     wait_until_open(&staging, &prod, false);
     check_all();
     flush();

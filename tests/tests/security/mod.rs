@@ -5,3 +5,4 @@ mod disclosure;
 pub(crate) mod isolation;
 mod roles;
 mod strangers;
+mod wire;

@@ -6,7 +6,7 @@ mod tables;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -153,6 +153,17 @@ impl Directory {
                 tables.managers = addresses;
             }
             has_changed
+        });
+    }
+
+    /// Records at which address this node reaches a manager that advertises a private one; `None` for that one.
+    pub fn set_public_manager(&self, advertised: IpAddr, public: Option<IpAddr>) {
+        self.0.tables.send_if_modified(|tables| {
+            let before = match public {
+                Some(public) => tables.public_managers.insert(advertised, public),
+                None => tables.public_managers.remove(&advertised),
+            };
+            before != public
         });
     }
 

@@ -70,7 +70,7 @@ pub(super) async fn watch(network: Network) {
         blocked: Blocked::default(),
     };
     if !watch.network.0.options.firewall_rules {
-        remove(&watch.overlay_link()).await;
+        remove(&watch.network.0.directory.addressing().unwrap_or_default().node_id).await;
     }
     loop {
         // The added rules rely on Warren's own, which keep other hosts from the containers.
@@ -83,11 +83,11 @@ pub(super) async fn watch(network: Network) {
 }
 
 /// Removes all that an agent has added to other firewalls. Failures are logged.
-pub(super) async fn remove(overlay: &str) {
+pub(super) async fn remove(node_id: &str) {
     for iptables in Iptables::all() {
         iptables.remove().await;
     }
-    firewalld::remove(overlay).await;
+    firewalld::remove(node_id).await;
 }
 
 /// Returns the ports at which a connection would wake a service.
@@ -204,7 +204,7 @@ impl FirewallWatch {
     }
 
     fn overlay_link(&self) -> String {
-        self.network.0.options.overlay.link(&self.network.0.directory.addressing().unwrap_or_default().node_id)
+        self.network.overlay_kind().link(&self.network.0.directory.addressing().unwrap_or_default().node_id)
     }
 
     /// Returns the ports at which clients should reach this node.

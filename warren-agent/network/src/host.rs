@@ -112,7 +112,8 @@ pub(super) fn enable_route_localnet(link: &str) -> Result<(), Error> {
 }
 
 /// The machine's own addresses.
-pub(super) fn addresses() -> BTreeSet<IpAddr> {
+#[must_use]
+pub fn addresses() -> BTreeSet<IpAddr> {
     let address = |link: nix::ifaddrs::InterfaceAddress| {
         let address = link.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));

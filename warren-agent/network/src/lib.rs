@@ -6,7 +6,8 @@
 //! no bridge, no ARP, and no forwarding state outside the kernel: the services and nodes of the directory are
 //! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time.
 //!
-//! `reconcile` keeps the kernel in line with the [`directory`]. `ping` finds silent peers (ADR 29), `firewall` lives
+//! `reconcile` keeps the kernel in line with the [`directory`]. `peer` finds the ways around NAT (ADR 86), `ping` finds silent
+//! peers (ADR 29), `firewall` lives
 //! beside other firewalls (ADR 55), `isolation` keeps stacks apart (ADR 38), `waking` holds the clients of sleeping
 //! services (ADR 71), and `shortcut` lets busy connections skip rules that they have just passed (ADR 70).
 
@@ -42,10 +43,12 @@ mod sockets;
 mod table;
 mod tool;
 mod transit;
+mod trial;
 mod waking;
 pub mod wireguard;
 
 pub use attach::{Attachment, KeptContainer};
+pub use host::addresses as machine_addresses;
 pub use namespace::tcp_socket;
 pub use remove::remove;
 pub use sockets::{Listener, listeners};
@@ -68,7 +71,7 @@ use warren_agent_probes::{Answers, Shortcut};
 use warren_proto::v1;
 use warren_telemetry::Meters;
 
-use crate::directory::Directory;
+use crate::directory::{Directory, Tables};
 pub use files::{EtcFiles, EtcMount};
 use isolation::LocalServices;
 use netlink::Netlink;
@@ -153,8 +156,8 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// Address at which other nodes reach this one; detected if `None`.
     pub address: Option<IpAddr>,
-    /// Overlay for traffic to other nodes' containers.
-    pub overlay: OverlayKind,
+    /// Overlay for as long as the cluster has none of its own; VXLAN if `None`.
+    pub overlay: Option<OverlayKind>,
     /// DNS domain of service names.
     pub domain: String,
     /// Endpoints of the cluster itself to which containers may connect.
@@ -168,6 +171,15 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the overlay that the node uses by these tables.
+    fn overlay_by(&self, tables: &Tables) -> OverlayKind {
+        match tables.own_entry() {
+            Some(own) => OverlayKind::from_proto(own.overlay()).or(self.overlay).unwrap_or(OverlayKind::Vxlan),
+            // It has no peers yet, and containers get the MTU that fits both.
+            None => OverlayKind::Wireguard,
+        }
+    }
+
     /// Returns the path of a file that does not survive a reboot. In `run_dir` it would pass for a container's namespace.
     fn beside_run_dir(&self, suffix: &str) -> PathBuf {
         let mut path = self.run_dir.clone().into_os_string();
@@ -188,16 +200,30 @@ pub enum Reach {
 }
 
 /// Type of the overlay network between nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum OverlayKind {
     /// VXLAN, unencrypted.
-    #[default]
     Vxlan,
     /// WireGuard, encrypted; in userspace if the kernel does not support it.
     Wireguard,
 }
 
 impl OverlayKind {
+    fn from_proto(overlay: v1::Overlay) -> Option<Self> {
+        match overlay {
+            v1::Overlay::Unspecified => None,
+            v1::Overlay::Wireguard => Some(Self::Wireguard),
+            v1::Overlay::Vxlan => Some(Self::Vxlan),
+        }
+    }
+
+    fn port(self) -> u16 {
+        match self {
+            Self::Vxlan => warren_spec::VXLAN_PORT,
+            Self::Wireguard => wireguard::PORT,
+        }
+    }
+
     /// Returns the name of the overlay's link on a node.
     fn link(self, node_id: &str) -> String {
         match self {
@@ -274,8 +300,8 @@ struct SharedNetwork {
     netlink: Netlink,
     /// The node's address when the agent started. Used until the directory lists one.
     first_address: Option<IpAddr>,
-    /// WireGuard private key, if that overlay is used.
-    key: Option<Key>,
+    /// WireGuard private key.
+    key: Key,
     /// Whether containers on this node have IPv6.
     v6: AtomicBool,
     changing: Mutex<NetworkState>,
@@ -320,14 +346,10 @@ impl Network {
             fs::create_dir_all(directory).map_err(io(action))?;
         }
         let address = options.address.or_else(warren_pki::own_address);
-        let key = match options.overlay {
-            OverlayKind::Vxlan => None,
-            OverlayKind::Wireguard => {
-                Some(wireguard::key(&options.data_dir).map_err(io("reading WireGuard's key".to_owned()))?)
-            }
-        };
+        let key = wireguard::key(&options.data_dir).map_err(io("reading WireGuard's key".to_owned()))?;
         let netlink = Netlink::here()?;
-        let mtu = overlay_mtu(&netlink, address, options.overlay).await?;
+        let overlay = options.overlay_by(&directory.tables().borrow());
+        let mtu = overlay_mtu(&netlink, address, overlay).await?;
         let v6 = host::has_ipv6() && mtu >= MIN_MTU_V6;
         if !v6 {
             let why = if host::has_ipv6() { "the MTU is too small for IPv6" } else { "IPv6 is disabled" };
@@ -370,10 +392,14 @@ impl Network {
         self.0.v6.load(Ordering::Relaxed)
     }
 
-    /// Returns this node's WireGuard public key, if that overlay is used.
+    fn overlay_kind(&self) -> OverlayKind {
+        self.0.options.overlay_by(&self.0.directory.tables().borrow())
+    }
+
+    /// Returns this node's WireGuard public key.
     #[must_use]
-    pub fn public_key(&self) -> Option<String> {
-        self.0.key.as_ref().map(|key| key.public_key().to_string())
+    pub fn public_key(&self) -> String {
+        self.0.key.public_key().to_string()
     }
 
     /// Returns the `/etc` files of this node's containers.

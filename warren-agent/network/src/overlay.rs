@@ -1,13 +1,13 @@
 //! The overlay network: a link, and the routes over it to other nodes' container subnets.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    net::IpAddr,
-    ops::Range,
-};
+mod choice;
+
+use std::{collections::HashSet, net::IpAddr, ops::Range};
 
 use ipnet::IpNet;
 use rtnetlink::LinkVxlan;
+
+pub(super) use choice::WantedOverlay;
 
 use super::{Error, netlink::Netlink, peer::Peer, pool::node_address, wireguard::WireGuard};
 
@@ -22,14 +22,13 @@ pub(super) enum OverlayBackend {
 #[derive(Debug)]
 pub(super) struct Overlay {
     backend: OverlayBackend,
-    /// By [`Peer::identity`].
-    peers: BTreeMap<(IpAddr, Option<String>), Peer>,
+    peers: Vec<Peer>,
 }
 
 impl Overlay {
     /// Creates an overlay without peers.
     pub(super) fn new(backend: OverlayBackend) -> Self {
-        Self { backend, peers: BTreeMap::new() }
+        Self { backend, peers: Vec::new() }
     }
 
     /// Returns the name of the overlay's link.
@@ -61,20 +60,22 @@ impl Overlay {
         neighbours: &HashSet<(u32, IpAddr, Vec<u8>)>,
     ) -> bool {
         let link = self.index();
-        self.peers.values().all(|peer| {
-            let is_known = |address| match &self.backend {
-                OverlayBackend::Vxlan(_) => neighbours.contains(&(link, address, mac(peer.address).to_vec())),
+        self.peers.iter().all(|peer| {
+            let has_neighbours = match (&self.backend, peer.address) {
+                (OverlayBackend::Vxlan(_), Some(address)) => {
+                    let mut known = peer.subnets.iter().map(IpNet::network).chain([address]);
+                    known.all(|neighbour| neighbours.contains(&(link, neighbour, mac(address).to_vec())))
+                }
                 // WireGuard has no link-layer addresses.
-                OverlayBackend::WireGuard(_) => true,
+                _ => true,
             };
-            is_known(peer.address)
-                && peer.subnets.iter().all(|subnet| routes.contains(&(*subnet, link)) && is_known(subnet.network()))
+            has_neighbours && peer.subnets.iter().all(|subnet| routes.contains(&(*subnet, link)))
         })
     }
 
     /// Removes routes over the overlay that belong to no peer, for example those of an earlier agent process.
     pub(super) async fn remove_others(&self, netlink: &Netlink, routes: &HashSet<(IpNet, u32)>) -> Result<(), Error> {
-        let wanted: HashSet<_> = self.peers.values().flat_map(|peer| &peer.subnets).collect();
+        let wanted: HashSet<_> = self.peers.iter().flat_map(|peer| &peer.subnets).collect();
         let own = routes.iter().filter(|(_, link)| *link == self.index()).map(|(network, _)| network);
         for network in own.filter(|network| !wanted.contains(network) && !is_link_local(network)) {
             netlink.remove_route(*network, self.index()).await?;
@@ -88,40 +89,16 @@ impl Overlay {
     /// # Errors
     ///
     /// The first error.
-    pub(super) async fn set_peers(&mut self, netlink: &Netlink, peers: &[Peer]) -> Result<(), Error> {
-        let mut outcome = Ok(());
-        let wanted: BTreeMap<_, _> = peers.iter().map(|peer| (peer.identity(), peer.clone())).collect();
-        let gone: Vec<_> =
-            self.peers.values().filter(|peer| wanted.get(&peer.identity()) != Some(peer)).cloned().collect();
-        for peer in gone {
-            let removed = match &self.backend {
-                OverlayBackend::Vxlan(vxlan) => vxlan.remove_peer(netlink, &peer).await,
-                OverlayBackend::WireGuard(wireguard) => wireguard.remove_peer(netlink, &peer).await,
-            };
-            match removed {
-                Ok(()) => drop(self.peers.remove(&peer.identity())),
-                Err(error) => {
-                    tracing::warn!(address = %peer.address, %error, "the route to a former peer could not be removed");
-                    outcome = outcome.and(Err(error));
-                }
-            }
+    pub(super) async fn set_peers(&mut self, netlink: &Netlink, wanted: Vec<Peer>) -> Result<(), Error> {
+        if self.peers == wanted {
+            return Ok(());
         }
-        for (identity, peer) in wanted {
-            if !self.peers.contains_key(&identity) {
-                let added = match &self.backend {
-                    OverlayBackend::Vxlan(vxlan) => vxlan.add(netlink, &peer).await,
-                    OverlayBackend::WireGuard(wireguard) => wireguard.add(netlink, &peer).await,
-                };
-                match added {
-                    Ok(()) => drop(self.peers.insert(identity, peer)),
-                    Err(error) => {
-                        tracing::warn!(address = %peer.address, %error, "cannot add an overlay peer");
-                        outcome = outcome.and(Err(error));
-                    }
-                }
-            }
+        match &self.backend {
+            OverlayBackend::Vxlan(vxlan) => vxlan.set_peers(netlink, &self.peers, &wanted).await?,
+            OverlayBackend::WireGuard(wireguard) => wireguard.set_peers(netlink, &self.peers, &wanted).await?,
         }
-        outcome
+        self.peers = wanted;
+        Ok(())
     }
 }
 
@@ -184,7 +161,19 @@ impl Vxlan {
         Ok(Self { link, own })
     }
 
+    async fn set_peers(&self, netlink: &Netlink, before: &[Peer], wanted: &[Peer]) -> Result<(), Error> {
+        let mut outcome = Ok(());
+        for peer in before.iter().filter(|peer| !wanted.contains(peer)) {
+            outcome = outcome.and(self.remove_peer(netlink, peer).await);
+        }
+        for peer in wanted.iter().filter(|peer| !before.contains(peer)) {
+            outcome = outcome.and(self.add(netlink, peer).await);
+        }
+        outcome
+    }
+
     async fn remove_peer(&self, netlink: &Netlink, peer: &Peer) -> Result<(), Error> {
+        let Some(address) = peer.address else { return Ok(()) };
         for subnet in &peer.subnets {
             netlink.remove_route(*subnet, self.link).await?;
             netlink.remove_neighbour(self.link, subnet.network()).await?;
@@ -193,14 +182,15 @@ impl Vxlan {
                 netlink.remove_neighbour(self.link, node_address(*subnet).into()).await?;
             }
         }
-        netlink.remove_forwarding(self.link, mac(peer.address), peer.address).await
+        netlink.remove_forwarding(self.link, mac(address), address).await
     }
 
     /// Adds a peer: one forwarding entry, and for each subnet a route through its network address, which has a
     /// neighbour entry.
     async fn add(&self, netlink: &Netlink, peer: &Peer) -> Result<(), Error> {
-        let mac = mac(peer.address);
-        netlink.add_forwarding(self.link, mac, peer.address).await?;
+        let Some(address) = peer.address else { return Ok(()) };
+        let mac = mac(address);
+        netlink.add_forwarding(self.link, mac, address).await?;
         for subnet in &peer.subnets {
             let gateway = subnet.network();
             netlink.add_neighbour(self.link, gateway, mac).await?;

@@ -54,7 +54,7 @@ pub(super) async fn watch(network: Network) {
             let _ = tables.changed().await;
             continue;
         };
-        let link = network.0.options.overlay.link(&addressing.node_id);
+        let link = network.overlay_kind().link(&addressing.node_id);
         loop {
             let due = detector.next_round();
             let pinged = pinger.ping(&link, due.clone());
@@ -91,11 +91,12 @@ async fn knock(peer: Ipv4Addr, port: u16) -> Option<Ipv4Addr> {
 
 impl Network {
     fn report_paths(&self, paths: &Paths, detector: &Detector) {
+        let overhead = self.overlay_kind().overhead();
         let mut changing = self.changing();
         let broken = paths.broken().filter_map(|(peer, breakage)| {
             let lost_size = match breakage {
                 Breakage::AllPackets => 0,
-                Breakage::LargePackets => changing.mtu + self.0.options.overlay.overhead(),
+                Breakage::LargePackets => changing.mtu + overhead,
             };
             Some(v1::BrokenPath { node_id: detector.node_id(peer)?.to_owned(), lost_size })
         });

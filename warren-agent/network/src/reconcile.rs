@@ -1,7 +1,7 @@
 //! Reconciles the node's network with the manager's tables, and restores what other programs change.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -11,8 +11,6 @@ use ipnet::IpNet;
 use rtnetlink::packet_route::address::AddressScope;
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
-use warren_agent_probes::LinkKind;
-use warren_proto::v1;
 use warren_watchdog::vital;
 
 use super::{
@@ -22,9 +20,7 @@ use super::{
     isolation::{self, LastListed, LocalServices},
     listeners::Listeners,
     netlink, overdue,
-    overlay::{Overlay, OverlayBackend, Vxlan},
-    overlay_mtu,
-    peer::Peer,
+    overlay::WantedOverlay,
     ping,
     pool::Pool,
     resets,
@@ -32,7 +28,6 @@ use super::{
     shortcut,
     table::Rules,
     waking,
-    wireguard::WireGuard,
 };
 use crate::directory::{Addressing, Consumer, Tables};
 
@@ -53,8 +48,8 @@ const RETRY: Duration = Duration::from_secs(2);
 struct AppliedState {
     /// The subnets and networks that the node was prepared for.
     addressing: Option<Addressing>,
-    /// The node's address that the overlay was set up for.
-    address: Option<IpAddr>,
+    /// What the overlay was set up for.
+    overlay: Option<WantedOverlay>,
     rules: Option<LoadedRules>,
     /// Whether the kernel is known to accept the rules that hold the clients of sleeping services.
     can_hold: bool,
@@ -213,8 +208,8 @@ impl Network {
             return vec![error];
         }
         let mut problems = Vec::new();
-        let address = self.address(tables);
-        if std::mem::replace(&mut applied.address, address) != address {
+        let overlay = self.wanted_overlay(tables);
+        if applied.overlay.replace(overlay) != Some(overlay) {
             applied.addressing = None;
         }
         if check_kernel && applied.addressing.as_ref() == Some(addressing) && !self.has_overlay().await {
@@ -226,12 +221,12 @@ impl Network {
                 problems.extend(self.repair(addressing).await.err());
             }
         } else {
-            match self.prepare_node(addressing, address).await {
+            match self.prepare_node(addressing, overlay).await {
                 Ok(()) => applied.addressing = Some(addressing.clone()),
                 Err(error) => problems.push(error),
             }
         }
-        problems.extend(self.set_peers(addressing, tables, check_kernel).await.err());
+        problems.extend(self.set_peers(overlay, tables, check_kernel).await.err());
         if check_kernel {
             set_resets(applied).await;
         }
@@ -274,47 +269,19 @@ impl Network {
     }
 
     /// Returns the address at which other nodes reach this one.
-    fn address(&self, tables: &Tables) -> Option<IpAddr> {
+    pub(super) fn address(&self, tables: &Tables) -> Option<IpAddr> {
         tables.own_address().or(self.0.first_address)
     }
 
-    /// Whether the overlay's link still exists. True if there is no overlay.
-    async fn has_overlay(&self) -> bool {
-        let link = self.changing().overlay.as_ref().map(|overlay| (overlay.link().to_owned(), overlay.index()));
-        match link {
-            // If this is unknown, the link is not recreated.
-            Some((name, index)) => self.0.netlink.index(&name).await.map_or(true, |found| found == Some(index)),
-            None => true,
-        }
-    }
-
-    /// Sets up what the node needs at this address: forwarding, its addresses in the cluster, and the overlay's link.
-    async fn prepare_node(&self, addressing: &Addressing, address: Option<IpAddr>) -> Result<(), Error> {
+    /// Sets up what the node needs: forwarding, its addresses in the cluster, and the overlay's link.
+    async fn prepare_node(&self, addressing: &Addressing, overlay: WantedOverlay) -> Result<(), Error> {
         let netlink = &self.0.netlink;
         let own = self.changing().pool.as_ref().map(Pool::node).unwrap_or_default();
         let loopback = self.set_own_addresses(addressing, &own).await?;
         // Addresses in earlier subnets may belong to another node by now.
         let kept: Vec<IpAddr> = own.iter().copied().chain([RESOLVER.into()]).collect();
         netlink.keep_addresses(loopback, &kept).await?;
-        // The cached directory may list an address that the machine had before a reboot.
-        let present = address.filter(|address| host::addresses().contains(address)).or(self.0.first_address);
-        let mtu = overlay_mtu(netlink, present, self.0.options.overlay).await?;
-        let overlay = match (address, &self.0.key) {
-            (Some(_), Some(key)) => {
-                Some(OverlayBackend::WireGuard(WireGuard::create(netlink, &addressing.node_id, key, mtu, own).await?))
-            }
-            (Some(address), None) => {
-                // Left by an agent that was configured for WireGuard.
-                WireGuard::remove(netlink, &addressing.node_id).await?;
-                let vxlan = Vxlan::create(netlink, address, mtu, own).await?;
-                self.replace_shortcut(vxlan.link, LinkKind::Overlay).await;
-                Some(OverlayBackend::Vxlan(vxlan))
-            }
-            (None, _) => None,
-        };
-        let mut changing = self.changing();
-        (changing.mtu, changing.overlay) = (mtu, overlay.map(Overlay::new));
-        Ok(())
+        self.set_overlay(overlay, &addressing.node_id, own).await
     }
 
     /// Enables forwarding, and adds the node's own addresses and routes. Returns the index of the loopback link.
@@ -406,33 +373,6 @@ impl Network {
         let problem = Some(format!("another program changed {what}"));
         (changing.problem, changing.repaired) = (problem.clone(), problem);
         *changing.repairs.entry(part).or_default() += 1;
-    }
-
-    async fn set_peers(&self, addressing: &Addressing, tables: &Tables, check_kernel: bool) -> Result<(), Error> {
-        let Some(mut overlay) = self.changing().overlay.take() else { return Ok(()) };
-        let others = tables.nodes.values().filter(|node| node.id != addressing.node_id);
-        // Nodes with the other type of overlay are skipped, because traffic that should be encrypted must not be sent
-        // unencrypted.
-        let others = others.filter(|node| node.wireguard_public_key.is_empty() == self.0.key.is_none());
-        // A reinstalled machine may be listed twice with the same address: its peer gets the subnets of both.
-        let mut peers = BTreeMap::<_, Peer>::new();
-        let own = self.address(tables);
-        for found in others.filter_map(peer).filter(|peer| Some(peer.address) != own) {
-            let peer = peers.entry(found.identity()).or_insert(Peer { subnets: Vec::new(), ..found });
-            peer.subnets.extend(found.subnets);
-        }
-        let peers: Vec<_> = peers.into_values().collect();
-        let mut outcome = overlay.set_peers(&self.0.netlink, &peers).await;
-        // An agent that has just started has no peers. Nothing is removed until the managers have sent the list of
-        // nodes.
-        if check_kernel && outcome.is_ok() && !tables.nodes.is_empty() {
-            outcome = match self.0.netlink.routes().await {
-                Ok(routes) => overlay.remove_others(&self.0.netlink, &routes).await,
-                Err(error) => Err(error),
-            };
-        }
-        self.changing().overlay = Some(overlay);
-        outcome
     }
 
     /// Returns the endpoints to which containers cannot connect.
@@ -637,10 +577,4 @@ async fn set_resets(applied: &mut AppliedState) {
         Err(_) => return,
     }
     applied.resets = Some(rules);
-}
-
-fn peer(node: &v1::NodeEntry) -> Option<Peer> {
-    let subnets = node.subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
-    let public_key = Some(node.wireguard_public_key.clone()).filter(|key| !key.is_empty());
-    Some(Peer { address: node.address.parse().ok()?, subnets, public_key })
 }

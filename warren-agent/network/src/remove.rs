@@ -15,7 +15,7 @@ use crate::directory::Directory;
 ///
 /// When `nft` is missing, or the kernel refuses a removal.
 pub async fn remove(options: &Options, node_id: Option<&str>) -> Result<(), Error> {
-    firewall::remove(&options.overlay.link(node_id.unwrap_or_default())).await;
+    firewall::remove(node_id.unwrap_or_default()).await;
     for table in [table::TABLE, resets::TABLE] {
         // A table that does not exist cannot be deleted.
         host::load_rules(&format!("add table inet {table}\ndelete table inet {table}\n")).await?;

@@ -2,8 +2,9 @@
 //! otherwise a separate process of this program, which continues to run when the agent exits.
 
 use std::{
+    collections::{HashMap, HashSet},
     fs, io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     os::unix::{net::UnixStream, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
@@ -30,6 +31,8 @@ use super::{Error, netlink::Netlink, peer::Peer};
 pub(super) const PORT: u16 = warren_spec::WIREGUARD_PORT;
 /// Bytes that WireGuard adds to a packet: outer IPv6 and UDP headers, its own header, and the authentication tag.
 pub(super) const OVERHEAD: u32 = 80;
+/// Seconds between packets to an idle peer, also while the agent is away. NAT forgets a mapping after as little as 30 s.
+const KEEPALIVE: u16 = 15;
 /// Prefix of the link's name, which is followed by the node's id. The name must be unique on the machine, because it
 /// also names a socket that all network namespaces share.
 const LINKS: &str = "wg-";
@@ -71,7 +74,8 @@ pub(super) fn link_name(node_id: &str) -> String {
 /// Runs the encryption process of a link, until it is terminated or its socket is removed.
 #[must_use]
 pub fn device(name: &str) -> ExitCode {
-    match DeviceHandle::new(name, DeviceConfig::default()) {
+    // A connected socket would keep its source address after the machine has lost that.
+    match DeviceHandle::new(name, DeviceConfig { use_connected_socket: false, ..DeviceConfig::default() }) {
         Ok(mut device) => {
             device.wait();
             ExitCode::SUCCESS
@@ -130,6 +134,7 @@ type Interface = Arc<dyn WireguardInterfaceApi + Send + Sync>;
 /// WireGuard tunnels between nodes, whose public keys are in the manager's tables.
 pub(super) struct WireGuard {
     interface: Interface,
+    is_userspace: bool,
     pub(super) name: String,
     pub(super) link: u32,
     own: Vec<IpAddr>,
@@ -178,7 +183,7 @@ impl WireGuard {
         netlink.remove_link(&name).await
     }
 
-    /// Creates the link without peers. `own` are the source addresses of the node's own traffic.
+    /// Creates the link. An existing one keeps its peers: it knows their sessions, and where NAT has put them. `own` are the source addresses of the node's own traffic.
     pub(super) async fn create(
         netlink: &Netlink,
         node_id: &str,
@@ -187,62 +192,106 @@ impl WireGuard {
         own: Vec<IpAddr>,
     ) -> Result<Self, Error> {
         let name = link_name(node_id);
-        // A link that works is kept, so that its traffic is not interrupted.
-        let works = match netlink.link(&name).await? {
-            Some(link) => link.is_wireguard || UnixStream::connect(socket(&name)).is_ok(),
-            None => false,
-        };
-        if !works {
+        let existing = netlink.link(&name).await?;
+        let existing = existing.filter(|link| link.is_wireguard || UnixStream::connect(socket(&name)).is_ok());
+        if existing.is_none() {
             Self::remove(netlink, node_id).await?;
+            // The userspace implementation would share the port, and take the other program's packets.
+            if UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT))
+                .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+            {
+                return Err(Error::WireGuard(format!("another program uses {PORT}/udp: give that one another port")));
+            }
         }
-        let (named, private) = (name.clone(), key.to_string());
+        let has_mtu = existing.is_some_and(|link| link.mtu == mtu);
+        let (named, key) = (name.clone(), key.clone());
         let interface = run_blocking(move || {
             let interface = interface(&named)?;
-            interface.configure_interface(&InterfaceConfiguration {
-                name: named,
-                prvkey: private,
-                addresses: Vec::new(),
-                port: PORT,
-                peers: Vec::new(),
-                mtu: Some(mtu),
-                fwmark: None,
-            })?;
+            let found = interface.read_interface_data()?;
+            let has_key = found.private_key.is_some_and(|found| found.public_key() == key.public_key());
+            if !(has_mtu && has_key && found.listen_port == PORT) {
+                interface.configure_interface(&InterfaceConfiguration {
+                    name: named,
+                    prvkey: key.to_string(),
+                    addresses: Vec::new(),
+                    port: PORT,
+                    peers: Vec::new(),
+                    mtu: Some(mtu),
+                    fwmark: None,
+                })?;
+            }
             Ok(interface)
         });
         let interface = interface.await?;
+        let is_userspace = UnixStream::connect(socket(&name)).is_ok();
         let link = netlink.set_up(&name).await?;
-        Ok(Self { interface, name, link, own })
+        Ok(Self { interface, is_userspace, name, link, own })
     }
 
-    /// Adds a peer and a route to each of its subnets. Packets from the peer must have a source address in these
-    /// subnets. A peer without a valid key is skipped.
-    pub(super) async fn add(&self, netlink: &Netlink, peer: &Peer) -> Result<(), Error> {
-        let Some(public) = public(peer) else { return Ok(()) };
-        let mut added = WireGuardPeer::new(public);
-        added.endpoint = Some(SocketAddr::new(peer.address, PORT));
-        added.allowed_ips =
-            peer.subnets.iter().map(|subnet| IpAddrMask::new(subnet.network(), subnet.prefix_len())).collect();
+    /// Gives the link exactly the `wanted` peers, and a route to each of their subnets. Packets from a peer must have a
+    /// source address in its subnets. `before` are the peers of the last call. Routes that are left over lead nowhere.
+    pub(super) async fn set_peers(&self, netlink: &Netlink, before: &[Peer], wanted: &[Peer]) -> Result<(), Error> {
         let interface = Arc::clone(&self.interface);
-        run_blocking(move || interface.configure_peer(&added)).await?;
-        for subnet in &peer.subnets {
+        let mut present = run_blocking(move || interface.read_interface_data()).await?.peers;
+        let addresses_before: HashMap<_, _> = before.iter().map(|peer| (&peer.public_key, peer.address)).collect();
+
+        let mut outcome = Ok(());
+        for peer in wanted {
+            let Some(key) = public(peer) else { continue };
+            let has_moved = addresses_before.get(&peer.public_key).is_some_and(|address| *address != peer.address);
+            let found = present.remove(&key);
+            let configured = configuration(key, peer, found.as_ref(), has_moved);
+            outcome = outcome.and(self.configure(configured, found).await);
+        }
+        for key in present.into_keys() {
+            let interface = Arc::clone(&self.interface);
+            outcome = outcome.and(run_blocking(move || interface.remove_peer(&key)).await);
+        }
+
+        let routed: HashSet<_> = before.iter().flat_map(|peer| &peer.subnets).collect();
+        for subnet in wanted.iter().flat_map(|peer| &peer.subnets).filter(|subnet| !routed.contains(subnet)) {
             let source = self.own.iter().copied().find(|own| own.is_ipv4() == subnet.network().is_ipv4());
-            netlink.add_route(*subnet, self.link, None, source).await?;
+            outcome = outcome.and(netlink.add_route(*subnet, self.link, None, source).await);
         }
-        Ok(())
+        outcome
     }
 
-    pub(super) async fn remove_peer(&self, netlink: &Netlink, peer: &Peer) -> Result<(), Error> {
-        let Some(public) = public(peer) else { return Ok(()) };
-        for subnet in &peer.subnets {
-            netlink.remove_route(*subnet, self.link).await?;
+    /// Configures a peer, unless the link has `found` it to be so already.
+    async fn configure(&self, peer: WireGuardPeer, found: Option<WireGuardPeer>) -> Result<(), Error> {
+        let settings = |peer: &WireGuardPeer| {
+            let subnets: HashSet<_> = peer.allowed_ips.iter().cloned().collect();
+            (peer.endpoint, peer.persistent_keepalive_interval, subnets)
+        };
+        if found.as_ref().is_some_and(|found| settings(found) == settings(&peer)) {
+            return Ok(());
         }
+        // The userspace implementation panics at a change of a peer.
+        let must_remove = found.is_some() && self.is_userspace;
         let interface = Arc::clone(&self.interface);
-        run_blocking(move || interface.remove_peer(&public)).await
+        run_blocking(move || {
+            if must_remove {
+                interface.remove_peer(&peer.public_key)?;
+            }
+            interface.configure_peer(&peer)
+        })
+        .await
     }
 }
 
-/// Parses a peer's public key. An invalid key affects only that peer.
+/// Returns a peer's configuration. It keeps the endpoint from which the link has last heard it, unless the directory has
+/// a new address for it.
+fn configuration(key: Key, peer: &Peer, found: Option<&WireGuardPeer>, has_moved: bool) -> WireGuardPeer {
+    let listed = peer.address.map(|address| SocketAddr::new(address, PORT));
+    let learned = found.and_then(|found| found.endpoint);
+    WireGuardPeer {
+        endpoint: if has_moved { listed.or(learned) } else { learned.or(listed) },
+        persistent_keepalive_interval: Some(KEEPALIVE),
+        allowed_ips: peer.subnets.iter().map(|subnet| IpAddrMask::new(subnet.network(), subnet.prefix_len())).collect(),
+        ..WireGuardPeer::new(key)
+    }
+}
+
+/// Parses a peer's public key. A peer without a valid one is not reached, rather than without encryption.
 fn public(peer: &Peer) -> Option<Key> {
-    let key = peer.public_key.as_ref()?;
-    key.parse().map_err(|_| tracing::warn!(key, address = %peer.address, "invalid WireGuard public key")).ok()
+    peer.public_key.parse().map_err(|_| tracing::warn!(node = peer.node_id, "a node has no valid WireGuard key")).ok()
 }

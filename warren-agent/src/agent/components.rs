@@ -185,6 +185,8 @@ impl Components {
         conditions: Conditions,
     ) -> Result<session::Options, Error> {
         let execs = Execs::start(self.containerd.clone(), self.consoles.clone(), options.data_dir.join("exec"));
+        let is_wireguard_set = options.network.overlay == Some(crate::network::OverlayKind::Wireguard);
+        let chosen_key = is_wireguard_set.then(|| self.network.public_key());
         Ok(session::Options {
             managers: self.managers.clone(),
             node_id: self.node_id.clone(),
@@ -192,7 +194,8 @@ impl Components {
                 hostname: options.hostname.clone(),
                 address: options.network.address,
                 detected: warren_pki::OwnAddress::default(),
-                description: node::describe(options.labels.clone(), self.probing.report(), self.network.public_key()),
+                description: node::describe(options.labels.clone(), self.probing.report(), chosen_key),
+                wireguard_public_key: self.network.public_key(),
             },
             telemetry_interval: options.telemetry_interval,
             sources,

@@ -1,6 +1,8 @@
 //! Chooses the manager that an agent connects to, and keeps the node's certificate and the managers' addresses current.
 
 use std::{
+    io,
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -38,6 +40,19 @@ pub(crate) struct Managers {
     local: Arc<AtomicU64>,
     leader: Arc<Mutex<Leader>>,
     round: Arc<Mutex<Round>>,
+    vantage: watch::Sender<Vantage>,
+}
+
+/// Where the node is, as far as the addresses of managers are concerned.
+#[derive(Clone, Debug, Default)]
+enum Vantage {
+    /// No manager has answered yet.
+    #[default]
+    Unknown,
+    /// It reaches the managers where they say that they are.
+    Inside,
+    /// This manager advertises a private address, as in a cloud, and is reached at another.
+    Outside { manager_id: u64, address: String },
 }
 
 /// The way to one manager.
@@ -48,13 +63,33 @@ pub(crate) struct Route {
     pub(crate) is_local: bool,
 }
 
+impl Route {
+    /// Returns the IP address that it leads to, unless that is the one that its manager advertises.
+    ///
+    /// # Errors
+    ///
+    /// When its name does not resolve.
+    pub(crate) async fn outer_address(&self, advertised: IpAddr) -> io::Result<Option<IpAddr>> {
+        if self.is_local {
+            return Ok(None);
+        }
+        let resolved = warren_lookup::host_and_port(&self.dialer.to_string()).await?;
+        let addresses = Vec::from_iter(resolved.iter().map(SocketAddr::ip));
+        if addresses.iter().any(|address| *address == advertised || address.is_loopback()) {
+            return Ok(None);
+        }
+        // IPv4 comes first: a node behind NAT often has no other.
+        Ok(addresses.into_iter().min())
+    }
+}
+
 impl Managers {
     /// Connects to the managers of the cluster that the node of `data_dir` has joined. A node that has not joined one
     /// uses the local manager's socket and, once it has enrolled there, that manager's peers too.
     pub(crate) fn new(data_dir: PathBuf, node_id: String, socket: PathBuf) -> Self {
-        let (certificate, authorities, local, leader) = Default::default();
+        let (certificate, authorities, local, leader, vantage) = Default::default();
         let round = Arc::new(Mutex::new(Round { left: vec![SOCKET.to_owned()], ..Round::default() }));
-        Self { data_dir, node_id, socket, certificate, authorities, local, leader, round }
+        Self { data_dir, node_id, socket, certificate, authorities, local, leader, round, vantage }
     }
 
     /// Returns the way to one manager: the leader if it is known.
@@ -229,8 +264,16 @@ impl Managers {
         }
     }
 
-    /// Notes which manager has answered on a route. Returns whether another one leads and should be tried.
-    pub(crate) fn learn(&self, route: &Route, info: &v1::GetClusterInfoResponse) -> bool {
+    /// Notes which manager has answered on a route, and whether that comes from outside its private network. Returns
+    /// whether another one leads and should be tried.
+    pub(crate) fn learn(&self, route: &Route, info: &v1::GetClusterInfoResponse, is_outside: bool) -> bool {
+        if is_outside {
+            self.vantage
+                .send_replace(Vantage::Outside { manager_id: info.manager_id, address: route.dialer.to_string() });
+            // The leader's address is likely to be private too.
+            return false;
+        }
+        self.vantage.send_replace(Vantage::Inside);
         if route.is_local {
             self.local.store(info.manager_id, Ordering::Relaxed);
         }
@@ -271,7 +314,14 @@ impl Managers {
             return;
         }
         let remote = managers.iter().filter(|manager| !self.is_local(manager));
-        let mut addresses: Vec<String> = remote.map(|manager| manager.address.clone()).collect();
+        let mut addresses: Vec<String> = match &*self.vantage.borrow() {
+            Vantage::Unknown => return,
+            Vantage::Inside => remote.map(|manager| manager.address.clone()).collect(),
+            Vantage::Outside { manager_id, address } => {
+                let others = remote.filter(|manager| manager.id != *manager_id);
+                others.map(|manager| manager.address.clone()).chain([address.clone()]).collect()
+            }
+        };
         addresses.sort();
         if read_managers(&self.data_dir).unwrap_or_default() != addresses
             && let Err(error) = tokio::task::block_in_place(|| write_managers(&self.data_dir, &addresses))

@@ -6,7 +6,7 @@ use tonic::{Status, transport::Channel};
 use warren_pki::OwnAddress;
 use warren_proto::v1::{self, nodes_client::NodesClient};
 
-use crate::{directory::Addressing, node::Hostname};
+use crate::{directory::Addressing, network::machine_addresses, node::Hostname};
 
 /// What a node says about itself.
 #[derive(Debug)]
@@ -17,6 +17,7 @@ pub(crate) struct Registration {
     pub(crate) detected: OwnAddress,
     /// All that does not change while the agent runs.
     pub(crate) description: v1::NodeDescription,
+    pub(crate) wireguard_public_key: String,
 }
 
 /// The hostname and the address that a node asks for.
@@ -35,7 +36,12 @@ impl Registration {
     pub(super) async fn send(&self, channel: Channel, node_id: &str, at: &Whereabouts) -> Result<Addressing, Status> {
         let address = at.address.map(|address| address.to_string()).unwrap_or_default();
         let description = v1::NodeDescription { hostname: at.hostname.clone(), address, ..self.description.clone() };
-        let request = v1::RegisterNodeRequest { node_id: node_id.to_owned(), description: Some(description) };
+        let request = v1::RegisterNodeRequest {
+            node_id: node_id.to_owned(),
+            description: Some(description),
+            wireguard_public_key: self.wireguard_public_key.clone(),
+            addresses: machine_addresses().iter().map(ToString::to_string).collect(),
+        };
         let registered = NodesClient::new(channel).register_node(request).await?.into_inner();
         self.hostname.registered(&at.hostname, &registered);
         let prefixes = |list: &[String]| list.iter().filter_map(|prefix| prefix.parse().ok()).collect();

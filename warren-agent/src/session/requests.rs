@@ -26,6 +26,7 @@ use crate::{
     findings::Recorder,
     logs::{self, Logs},
     masks::Masks,
+    network::Network,
     runtime::Images,
     stats,
     tasks::Board,
@@ -94,6 +95,10 @@ impl Requests {
         if !agent_request.imported_image.is_empty() {
             let images = self.images.clone();
             return self.call(move |dispatcher| upload_imported(dispatcher, images, agent_request));
+        }
+        if let Some(trial) = agent_request.overlay_trial {
+            let network = self.sampler.network.clone();
+            return self.call(move |dispatcher| upload_trial(dispatcher, network, agent_request.id, trial));
         }
         if let Some(query) = agent_request.activity {
             let recorder = Arc::clone(&self.recorder);
@@ -246,6 +251,22 @@ async fn upload_imported(mut dispatcher: DispatcherClient<Channel>, images: Imag
         v1::UploadStatsRequest { imported_image, ..Default::default() },
     ];
     // After a failure, the manager goes on without this node.
+    let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
+}
+
+/// Tries the port of an overlay, and sends a manager the outcome.
+async fn upload_trial(
+    mut dispatcher: DispatcherClient<Channel>,
+    network: Network,
+    id: String,
+    request: v1::OverlayTrialRequest,
+) {
+    let overlay_trial = Some(network.try_overlay(&request).await);
+    let messages = [
+        v1::UploadStatsRequest { id, ..Default::default() },
+        v1::UploadStatsRequest { overlay_trial, ..Default::default() },
+    ];
+    // After a failure, the manager leaves the overlay as it is.
     let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
 }
 

@@ -42,6 +42,14 @@ pub(crate) enum Command {
         #[command(flatten)]
         format: FormatArguments,
     },
+    /// Change the cluster's settings.
+    ///
+    /// Before a change of the overlay, the nodes try its port between each other. Nothing changes unless it passes.
+    Update {
+        /// What carries containers' traffic between nodes.
+        #[arg(long, value_enum)]
+        overlay: Overlay,
+    },
     /// Check the health of managers, nodes and services; exits 1 when one is degraded. For failing requests, see `warren problems`.
     Health {
         #[command(flatten)]
@@ -83,6 +91,30 @@ pub(crate) enum Command {
     /// Manage the cluster's certificate authority.
     #[command(subcommand)]
     Ca(CaCommand),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Overlay {
+    /// Encrypted, and passes NAT; on UDP port 51820.
+    Wireguard,
+    /// Faster, but not encrypted: only for a network that you trust; on UDP port 4789.
+    Vxlan,
+}
+
+impl Overlay {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Wireguard => "wireguard",
+            Self::Vxlan => "vxlan",
+        }
+    }
+
+    pub(crate) fn to_proto(self) -> v1::Overlay {
+        match self {
+            Self::Wireguard => v1::Overlay::Wireguard,
+            Self::Vxlan => v1::Overlay::Vxlan,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -153,6 +185,12 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         #[cfg(feature = "node")]
         Command::Machine(command) => machine::run(command, client).await,
         Command::Info { format } => info(client, format.format).await,
+        Command::Update { overlay } => {
+            let request = v1::UpdateClusterRequest { overlay: overlay.to_proto().into() };
+            client.cluster().await?.update_cluster(request).await?;
+            say!("the overlay is {}", overlay.name());
+            Ok(())
+        }
         Command::Health { format } => health(client, format.format).await,
         Command::Rm { named } => remove(client, &named).await,
         Command::Backup { file } => backup(client, &file).await,
@@ -201,6 +239,11 @@ async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
         return Ok(());
     }
     let leader = if info.leader_id == 0 { "none is known".to_owned() } else { format!("manager {}", info.leader_id) };
+    let overlay = match info.overlay() {
+        v1::Overlay::Wireguard => Overlay::Wireguard.name(),
+        v1::Overlay::Vxlan => Overlay::Vxlan.name(),
+        v1::Overlay::Unspecified => "as set on each agent",
+    };
     output::fields(&[
         ("cluster", info.cluster_id.clone()),
         ("answered by", format!("manager {}", info.manager_id)),
@@ -209,6 +252,7 @@ async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
         ("log entries applied", format!("{} of {}", info.applied_index, info.last_log_index)),
         ("schema", info.schema.to_string()),
         ("autolock", if info.locked { "on" } else { "off" }.to_owned()),
+        ("overlay", overlay.to_owned()),
     ]);
     if let Some(rotation) = &info.rotation {
         let phase = match rotation.phase() {

@@ -5,6 +5,7 @@ mod tests;
 
 use ipnet::Ipv4Net;
 use warren_proto::v1;
+use warren_spec::{VXLAN_PORT, WIREGUARD_PORT};
 
 use super::survey::Survey;
 use crate::output::size::bytes;
@@ -38,7 +39,7 @@ pub(super) fn check(machine: &Survey, expected: &Expectations<'_>) -> Findings {
     findings.check_system(machine);
     findings.check_data_directories(machine);
     findings.check_clock(machine);
-    findings.check_ports(machine, expected.is_manager);
+    findings.check_ports(machine, expected);
     findings.check_networks(machine, expected.cluster.map(|(info, _)| info));
     if let Some((info, nodes)) = expected.cluster {
         findings.check_peers(machine, info, nodes);
@@ -93,17 +94,21 @@ impl Findings {
     }
 
     /// The ports of a daemon that runs already are its own.
-    fn check_ports(&mut self, machine: &Survey, is_manager: bool) {
+    fn check_ports(&mut self, machine: &Survey, expected: &Expectations<'_>) {
         let Survey { manager, agent, tcp_ports, udp_ports, .. } = machine;
         let mut needed = Vec::new();
-        if is_manager && !manager.is_running {
+        if expected.is_manager && !manager.is_running {
             needed.push((machine.api_port(), "tcp", "the manager's API"));
             needed.push((manager.port("metrics-addr", 9464), "tcp", "the manager's metrics"));
         }
         // The overlay and the ingress outlive an agent.
         if !agent.is_running && agent.identity.is_none() {
             needed.push((agent.port("metrics-addr", 9465), "tcp", "the agent's metrics"));
-            needed.push((if uses_wireguard(machine) { 51820 } else { 4789 }, "udp", "the overlay"));
+            // The first machine has no overlay link yet.
+            if let Some((info, _)) = expected.cluster {
+                let port = if info.overlay() == v1::Overlay::Wireguard { WIREGUARD_PORT } else { VXLAN_PORT };
+                needed.push((port, "udp", "the overlay"));
+            }
             for port in [80, 443].into_iter().filter(|port| tcp_ports.contains(port)) {
                 self.warnings.push(format!("port {port}/tcp is in use, so ingresses will not answer on this machine"));
             }
@@ -166,17 +171,5 @@ impl Findings {
                  `warren node rm {hostname}` if this machine replaces it"
             ));
         }
-
-        let is_encrypted = others.iter().any(|other| !other.wireguard_public_key.is_empty());
-        if !others.is_empty() && is_encrypted != uses_wireguard(machine) {
-            let overlay = if is_encrypted { "wireguard" } else { "vxlan" };
-            self.faults.push(format!(
-                "the other nodes use {overlay}: set `overlay = \"{overlay}\"` in its /etc/warren/agent.toml"
-            ));
-        }
     }
-}
-
-fn uses_wireguard(machine: &Survey) -> bool {
-    machine.agent.settings.get("overlay") == Some("wireguard")
 }

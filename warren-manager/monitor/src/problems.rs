@@ -112,6 +112,7 @@ impl Observations<'_> {
 
         let mut nodes = nodes::section(state, health, conditions);
         nodes.fail(nodes::broken_overlay(state, |node| heartbeats.overlay(node)));
+        nodes.problems.extend(nodes::unchosen_overlay(state));
 
         let mut services = services::section(state, scope, now, health, conditions);
         services.problems.extend(services::of_applications(state, scope, now));

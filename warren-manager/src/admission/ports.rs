@@ -14,9 +14,6 @@ use crate::{
 type OwnPort = (u32, v1::Protocol, &'static str);
 
 const AGENT_METRICS: OwnPort = (9465, v1::Protocol::Tcp, "the agents' metrics");
-const VXLAN: OwnPort = (warren_spec::VXLAN_PORT as u32, v1::Protocol::Udp, "the overlay between nodes");
-const WIREGUARD: OwnPort =
-    (warren_spec::WIREGUARD_PORT as u32, v1::Protocol::Udp, "the encrypted overlay between nodes");
 
 /// On how many nodes a port must be free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +42,10 @@ pub(super) fn check(
     let [api, metrics] = admission.policy.own_ports.map(u32::from);
     let managers =
         [(api, v1::Protocol::Tcp, "the managers' API"), (metrics, v1::Protocol::Tcp, "the managers' metrics")];
-    let is_encrypted = state.nodes().any(|node| !node.description.wireguard_public_key.is_empty());
-    let agents = [AGENT_METRICS, VXLAN].into_iter().chain(is_encrypted.then_some(WIREGUARD));
+    // A single node has no overlay link, and may run a WireGuard server of its own.
+    let overlay = state.nodes().nth(1).map(|node| state.overlay_of(node).port());
+    let overlay = overlay.map(|port| (u32::from(port), v1::Protocol::Udp, "the overlay between nodes"));
+    let agents = [AGENT_METRICS].into_iter().chain(overlay);
     if let Some((.., what)) = managers.into_iter().chain(agents).find(|own| (own.0, own.1) == (port, protocol)) {
         return Err(format!("{shown} is used by Warren itself: {what}"));
     }

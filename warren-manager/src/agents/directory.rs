@@ -27,7 +27,8 @@ use crate::{
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::{ipv6_for_ports, text},
     state::{
-        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_20, SCHEMA_21, Service, State,
+        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, Overlay, SCHEMA_20, SCHEMA_21,
+        Service, State,
     },
     store::Store,
 };
@@ -120,8 +121,9 @@ impl Directory {
             self.nodes.remove(&id);
             self.touch(ObjectKey::Node(id));
         }
+        let has_same_settings = old.overlay() == new.overlay() && old.schema() == new.schema();
         for node in new.nodes() {
-            if old.node(&node.id).is_some_and(|known| Arc::ptr_eq(known, node)) {
+            if has_same_settings && old.node(&node.id).is_some_and(|known| Arc::ptr_eq(known, node)) {
                 continue;
             }
             let entry = node_entry(new, node);
@@ -501,13 +503,20 @@ fn ingress_entry(ingress: &Ingress) -> v1::IngressEntry {
 }
 
 fn node_entry(state: &State, node: &Node) -> v1::NodeEntry {
+    let overlay = state.overlay_of(node);
     v1::NodeEntry {
         id: node.id.to_string(),
         hostname: node.description.hostname.clone(),
         address: node.description.address.map(|address| address.to_string()).unwrap_or_default(),
         subnets: text(state.subnets_of(node)),
-        wireguard_public_key: node.description.wireguard_public_key.clone(),
+        wireguard_public_key: match overlay {
+            Overlay::WireGuard => node.description.wireguard_public_key.clone(),
+            Overlay::Vxlan => String::new(),
+        },
         supports_stacks: node.supports_stacks,
+        passes_nat: state.schema() >= SCHEMA_21 && node.agent_schema.is_some_and(|schema| schema.get() >= SCHEMA_21),
+        overlay: state.overlay().map(Overlay::to_proto).unwrap_or_default().into(),
+        public_address: node.description.public_address.map(|address| address.to_string()).unwrap_or_default(),
     }
 }
 

@@ -1,8 +1,9 @@
-//! gRPC service `Cluster`: health, join tokens, managers, certificates, autolock and backups.
+//! gRPC service `Cluster`: health, join tokens, managers, certificates, the overlay, autolock and backups.
 
 mod authority;
 mod joining;
 mod managers;
+mod overlay;
 
 use joining::token_role;
 
@@ -21,7 +22,7 @@ use crate::{
     data::backup,
     ids::{NodeId, OperatorId},
     messages::convert,
-    state::{Change, JoinToken, RotationPhase, State, TokenRole},
+    state::{Change, JoinToken, Overlay, RotationPhase, State, TokenRole},
     store, telemetry,
 };
 
@@ -131,6 +132,7 @@ impl cluster_server::Cluster for ClusterApi {
             version: build::LONG_VERSION.to_owned(),
             locked: state.cluster().is_some_and(|cluster| cluster.lock.is_some()),
             rotation: rotation(&state),
+            overlay: state.overlay().map(Overlay::to_proto).unwrap_or_default().into(),
             schema: state.schema(),
             networks: state.cluster().iter().flat_map(|it| it.network.prefixes()).map(|it| it.to_string()).collect(),
         }))
@@ -247,6 +249,16 @@ impl cluster_server::Cluster for ClusterApi {
     ) -> Result<Response<v1::RotateAuthorityResponse>, Status> {
         self.rotate_authority(request.into_inner().request_id).await?;
         Ok(Response::new(v1::RotateAuthorityResponse {}))
+    }
+
+    async fn update_cluster(
+        &self,
+        request: Request<v1::UpdateClusterRequest>,
+    ) -> Result<Response<v1::UpdateClusterResponse>, Status> {
+        if let Some(overlay) = Overlay::from_proto(request.get_ref().overlay()) {
+            overlay::switch(&self.0, overlay).await?;
+        }
+        Ok(Response::new(v1::UpdateClusterResponse {}))
     }
 
     async fn set_lock(&self, request: Request<v1::SetLockRequest>) -> Result<Response<v1::SetLockResponse>, Status> {

@@ -1,10 +1,11 @@
 //! gRPC service `Nodes`: registers, updates, lists and removes nodes.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, nodes_server};
+use warren_telemetry::is_private;
 
 use super::{Context, Error, pages::page};
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
         convert,
         validate::{self, Invalid},
     },
-    state::{Availability, Change, Constraint, Node, NodeAttribute, State},
+    state::{Availability, Change, Constraint, Node, NodeAttribute, Overlay, SCHEMA_21, State},
 };
 
 #[derive(Clone, Debug)]
@@ -35,6 +36,18 @@ const MAX_DESCRIPTION: usize = 64 << 10;
 pub(super) fn is_id(id: &NodeId) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     (1..=MAX_ID).contains(&id.as_str().len()) && id.as_str().bytes().all(plain)
+}
+
+/// Returns the address from which a node connects, if that shows it to be behind NAT. `addresses` are its machine's.
+fn public_address(seen: IpAddr, advertised: IpAddr, addresses: &[String]) -> Option<IpAddr> {
+    // Agents of earlier releases list no addresses.
+    if seen == advertised || seen.is_loopback() || addresses.is_empty() {
+        return None;
+    }
+    let is_translated = !addresses.iter().any(|address| address.parse() == Ok(seen));
+    // A home network has public addresses for IPv6, and NAT for IPv4.
+    let is_at_home = seen.is_ipv6() && !is_private(seen) && advertised.is_ipv4() && is_private(advertised);
+    (is_translated || is_at_home).then_some(seen)
 }
 
 impl Nodes {
@@ -89,6 +102,14 @@ impl Nodes {
         }
         let mut description = convert::description(description);
         let state = self.context.store.read().await?;
+        if state.overlay().is_some() && !request.wireguard_public_key.is_empty() {
+            description.wireguard_public_key = request.wireguard_public_key;
+        }
+        if state.schema() >= SCHEMA_21
+            && let (Some(seen), Some(advertised)) = (caller.ip(), description.address)
+        {
+            description.public_address = public_address(seen, advertised, &request.addresses);
+        }
         validate::description(&description, state.cluster().map(|cluster| &cluster.network))?;
         let known = state.node(&id);
         let before = known.map(|known| known.description.hostname.as_str());
@@ -107,7 +128,10 @@ impl Nodes {
             )
             .into());
         }
+        // Private networks use the same addresses, and WireGuard tells nodes apart by their keys.
+        let may_share_address = description.public_address.is_some() && state.overlay() == Some(Overlay::WireGuard);
         if let Some(address) = description.address
+            && !may_share_address
             && !caller.may_be_at(address)
             && let Some(other) =
                 state.nodes().find(|other| other.id != id && other.description.address == Some(address))
@@ -315,5 +339,23 @@ impl nodes_server::Nodes for Nodes {
         let request = request.into_inner();
         let stranded_volumes = self.remove(&request.node, request.force, request.request_id).await?;
         Ok(Response::new(v1::RemoveNodeResponse { stranded_volumes }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_behind_nat_unless_it_connects_from_its_own_address() {
+        let own = ["192.168.1.2", "203.0.113.5", "2001:db8::2", "fd00::2"].map(str::to_owned);
+        let is_behind_nat = |seen: &str, advertised: &str| {
+            public_address(seen.parse().expect("an address"), advertised.parse().expect("an address"), &own).is_some()
+        };
+        assert!(is_behind_nat("198.51.100.1", "192.168.1.2"));
+        assert!(is_behind_nat("2001:db8::2", "192.168.1.2"));
+        assert!(!is_behind_nat("198.51.100.1", "198.51.100.1"), "its operator says that it is reached there");
+        assert!(!is_behind_nat("203.0.113.5", "192.168.1.2"), "it has two links");
+        assert!(!is_behind_nat("fd00::2", "192.168.1.2"));
     }
 }

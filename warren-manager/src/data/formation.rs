@@ -15,7 +15,7 @@ use crate::{
     clock::System,
     data::data_dir::{self, IDENTITY},
     ids::NodeId,
-    state::{SealedAuthority, TokenRole},
+    state::{Overlay, SealedAuthority, TokenRole},
     trust::{
         founding::{self, CERTIFICATE_LIFETIME, Networks},
         vault::{self, Vault},
@@ -83,6 +83,8 @@ struct FoundingFile {
     authority: SealedAuthority,
     tokens: Vec<(String, TokenRole)>,
     hostname: String,
+    #[serde(default)]
+    overlay: Overlay,
 }
 
 fn write(directory: &Path, file: &str, content: &impl Serialize) -> Result<(), Error> {
@@ -123,7 +125,7 @@ pub fn check_free(directory: &Path) -> Result<(), Error> {
 /// # Errors
 ///
 /// When it belongs to a manager, or cannot be written.
-pub fn init(directory: &Path, hostname: &str) -> Result<Founded, Error> {
+pub fn init(directory: &Path, hostname: &str, overlay: Overlay) -> Result<Founded, Error> {
     check_free(directory)?;
     let cluster_id = NodeId::generate(&System).to_string();
     let now = SystemTime::now();
@@ -142,6 +144,7 @@ pub fn init(directory: &Path, hostname: &str) -> Result<Founded, Error> {
         tokens: vec![(manager.hash(), TokenRole::Manager), (worker.hash(), TokenRole::Worker)],
         hostname: hostname.to_owned(),
         cluster_id: cluster_id.clone(),
+        overlay,
     };
     write(directory, FOUNDING, &founding)?;
     data_dir::mark_owner(directory, FIRST_MANAGER)?;
@@ -179,6 +182,7 @@ pub(crate) fn founding(directory: &Path, networks: Networks) -> Result<Option<fo
     Ok(founding.map(|founding| founding::Founding {
         cluster_id: Some(founding.cluster_id),
         networks,
+        overlay: founding.overlay,
         authority: Some(founding.authority),
         tokens: founding.tokens,
         hostname: founding.hostname,

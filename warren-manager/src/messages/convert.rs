@@ -330,6 +330,8 @@ pub(crate) fn description(wire: v1::NodeDescription) -> Description {
         probes: Probes { lifecycle: probes.lifecycle, dns: probes.dns, message: probes.message },
         address: wire.address.parse().ok(),
         wireguard_public_key: wire.wireguard_public_key,
+        // The leader finds that out.
+        public_address: None,
     }
 }
 
@@ -373,6 +375,7 @@ pub(crate) fn node(node: &Node, state: &State, standing: Standing, conditions: &
             }),
             address: description.address.map(|address| address.to_string()).unwrap_or_default(),
             wireguard_public_key: description.wireguard_public_key.clone(),
+            public_address: description.public_address.map(|address| address.to_string()).unwrap_or_default(),
         }),
         status: status.into(),
         status_message,

@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 
 use std::net::IpAddr;
 
-use crate::state::{ClusterNetwork, InvalidNetwork, SealedAuthority, State, TokenRole};
+use crate::state::{ClusterNetwork, InvalidNetwork, Overlay, SealedAuthority, State, TokenRole};
 
 /// How long certificates are valid.
 pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -21,6 +21,8 @@ pub struct Founding {
     pub cluster_id: Option<String>,
     /// Its networks, which cannot be changed later.
     pub networks: Networks,
+    /// Its overlay.
+    pub overlay: Overlay,
     /// The certificate authority (CA) that signs members' certificates.
     pub authority: Option<SealedAuthority>,
     /// Its first join tokens: the hash of each token's secret, and its role.

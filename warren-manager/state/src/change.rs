@@ -9,8 +9,8 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
-    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, SCHEMA_21, ScalingStep, Sealed,
-    SealedAuthority, Secret, Service, SessionChange, StackChange, Status, TRACES, TlsCertificate, TokenRole,
+    Operator, Overlay, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, SCHEMA_21, ScalingStep,
+    Sealed, SealedAuthority, Secret, Service, SessionChange, StackChange, Status, TRACES, TlsCertificate, TokenRole,
     TransferStep, Volume, schema_of,
 };
 use crate::{
@@ -27,6 +27,8 @@ pub enum Change {
     CreateCluster(Box<Cluster>),
     /// Raises the schema of log and snapshots; never lowers it. Every manager must be able to read the new one.
     RaiseSchema(u32),
+    /// Sets the overlay of all nodes.
+    SetOverlay(Overlay),
     /// Turns autolock on, with this encrypted unlock key, or off.
     SetLock(Option<Sealed>),
     /// Starts a CA rotation. Rejected if one is in progress.
@@ -361,7 +363,8 @@ impl Change {
         // compile until its schema has been decided.
         const _: fn(Manager) = |Manager { id: _, hostname: _, created_at: _, voter: _ }| {};
         const _: fn(JoinToken) = |JoinToken { hash: _, role: _, created_at: _, expires_at: _ }| {};
-        const _: fn(Cluster) = |Cluster { id: _, created_at: _, network: _, authority: _, lock: _, rotation: _ }| {};
+        const _: fn(Cluster) =
+            |Cluster { id: _, created_at: _, network: _, authority: _, lock: _, rotation: _, overlay: _ }| {};
         const _: fn(Ingress) = |Ingress {
                                     id: _,
                                     version: _,
@@ -491,6 +494,8 @@ impl Change {
             Self::CreateOperator(operator) => operator.since(),
             Self::UpdateOperator { id: _, from: _, to: _, expires_at: _ } => SCHEMA_17,
             Self::PutNode(node) => node.since(),
+            Self::CreateCluster(cluster) if cluster.overlay.is_some() => SCHEMA_21,
+            Self::SetOverlay(Overlay::WireGuard | Overlay::Vxlan) => SCHEMA_21,
             Self::Create(new) if new.beside.is_some() => DRAINING,
             Self::Observe { id: _, node: _, status } => status.since(),
             // Supported since the oldest schema that is written.

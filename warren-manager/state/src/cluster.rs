@@ -1,10 +1,11 @@
-//! The cluster itself: its id, networks, certificate authority (CA), autolock, and the schema of its log.
+//! The cluster itself: its id, networks, overlay, certificate authority (CA), autolock, and the schema of its log.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use warren_proto::v1;
 
-use super::{ClusterNetwork, Rejection, SCHEMA_17, Schema, State, Table, events::EventDraft};
+use super::{ClusterNetwork, Rejection, SCHEMA_17, SCHEMA_21, Schema, State, Table, events::EventDraft};
 use crate::clock::Timestamp;
 
 /// The cluster's id and settings.
@@ -24,6 +25,49 @@ pub struct Cluster {
     /// The CA rotation in progress.
     #[serde(default)]
     pub rotation: Option<Rotation>,
+    /// `None` in a cluster from before schema 21 until one is chosen: each agent then uses its own setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlay: Option<Overlay>,
+}
+
+/// What carries containers' traffic between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Overlay {
+    /// Encrypted and authenticated.
+    #[default]
+    WireGuard,
+    /// Neither.
+    Vxlan,
+}
+
+impl Overlay {
+    /// Returns its UDP port.
+    #[must_use]
+    pub fn port(self) -> u16 {
+        match self {
+            Self::WireGuard => warren_spec::WIREGUARD_PORT,
+            Self::Vxlan => warren_spec::VXLAN_PORT,
+        }
+    }
+
+    /// Converts the API's value; `None` if that is not set.
+    #[must_use]
+    pub fn from_proto(overlay: v1::Overlay) -> Option<Self> {
+        match overlay {
+            v1::Overlay::Unspecified => None,
+            v1::Overlay::Wireguard => Some(Self::WireGuard),
+            v1::Overlay::Vxlan => Some(Self::Vxlan),
+        }
+    }
+
+    /// Converts it for the API.
+    #[must_use]
+    pub fn to_proto(self) -> v1::Overlay {
+        match self {
+            Self::WireGuard => v1::Overlay::Wireguard,
+            Self::Vxlan => v1::Overlay::Vxlan,
+        }
+    }
 }
 
 impl Cluster {
@@ -95,6 +139,12 @@ impl State {
         self.cluster.as_deref()
     }
 
+    /// Returns the cluster's overlay, if it has one of its own.
+    #[must_use]
+    pub fn overlay(&self) -> Option<Overlay> {
+        self.cluster()?.overlay
+    }
+
     /// Returns the members that have certificates and have not confirmed the trust bundle with this digest, like
     /// `manager 2`, `node x` and `operator y`.
     pub fn unconfirmed_members<'a>(&'a self, digest: &'a str) -> impl Iterator<Item = String> + 'a {
@@ -125,8 +175,29 @@ impl State {
         if self.schema() < SCHEMA_17 && schema >= SCHEMA_17 {
             self.recover_issuers();
         }
+        if self.schema() < SCHEMA_21 && schema >= SCHEMA_21 {
+            self.adopt_wireguard();
+        }
         self.schema = Schema(self.schema().max(schema));
         self.cluster.is_some().then(|| EventDraft::new("cluster.schema_raised", "", "", format!("to {schema}")))
+    }
+
+    /// Makes WireGuard the cluster's overlay if its operator has set it on every node. VXLAN may be nobody's choice.
+    fn adopt_wireguard(&mut self) {
+        let is_chosen =
+            self.nodes().count() > 0 && self.nodes().all(|node| self.overlay_of(node) == Overlay::WireGuard);
+        if is_chosen && let Some(cluster) = &mut self.cluster {
+            Arc::make_mut(cluster).overlay = Some(Overlay::WireGuard);
+        }
+    }
+
+    pub(super) fn set_overlay(&mut self, overlay: Overlay) -> Result<EventDraft, Rejection> {
+        self.change_cluster(|cluster| cluster.overlay = Some(overlay))?;
+        let name = match overlay {
+            Overlay::WireGuard => "wireguard",
+            Overlay::Vxlan => "vxlan",
+        };
+        Ok(EventDraft::new("cluster.updated", "", "", format!("the overlay is {name}")))
     }
 
     pub(super) fn set_lock(&mut self, lock: Option<&Sealed>) -> Result<EventDraft, Rejection> {

@@ -12,7 +12,7 @@ use super::*;
 pub fn founded() -> State {
     let network = ClusterNetwork::of_random(7);
     let (id, created_at) = ("cluster".to_owned(), Timestamp(0));
-    let cluster = Cluster { id, created_at, network, authority: None, lock: None, rotation: None };
+    let cluster = Cluster { id, created_at, network, authority: None, lock: None, rotation: None, overlay: None };
     State { cluster: Some(Arc::new(cluster)), ..State::default() }
 }
 

@@ -8,8 +8,8 @@ use warren_proto::{fields, v1};
 use warren_spec::Stack;
 
 use super::{
-    Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_18, State, Table, events::EventDraft,
-    secret_mounts_mut,
+    Amounts, OLDEST_WRITTEN_SCHEMA, Overlay, Record, Rejection, SCHEMA_17, SCHEMA_18, SCHEMA_21, State, Table,
+    events::EventDraft, secret_mounts_mut,
 };
 use crate::{clock::Timestamp, ids::NodeId};
 
@@ -95,8 +95,11 @@ impl Node {
             probes: Probes { lifecycle: _, dns: _, message: _ },
             address: _,
             wireguard_public_key: _,
+            public_address,
         } = description;
-        if agent_schema.is_some() {
+        if public_address.is_some() {
+            SCHEMA_21
+        } else if agent_schema.is_some() {
             SCHEMA_18
         } else if *supports_stacks {
             SCHEMA_17
@@ -164,9 +167,12 @@ pub struct Description {
     pub probes: Probes,
     /// Address at which other nodes reach it.
     pub address: Option<IpAddr>,
-    /// WireGuard public key; empty if the node does not encrypt traffic.
+    /// WireGuard public key. In a cluster without an overlay of its own, only the nodes that use WireGuard have one.
     #[serde(default)]
     pub wireguard_public_key: String,
+    /// The address from which it connects, if it is behind NAT.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_address: Option<IpAddr>,
 }
 
 /// Whether a node's kernel probes work.
@@ -192,6 +198,16 @@ impl State {
     /// All nodes, by id.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values()
+    }
+
+    /// Returns the overlay that a node uses.
+    #[must_use]
+    pub fn overlay_of(&self, node: &Node) -> Overlay {
+        match self.overlay() {
+            Some(overlay) => overlay,
+            None if node.description.wireguard_public_key.is_empty() => Overlay::Vxlan,
+            None => Overlay::WireGuard,
+        }
     }
 
     /// A node by id.

@@ -126,6 +126,7 @@ impl State {
         let draft = match change {
             Change::CreateCluster(cluster) => self.create_cluster(cluster),
             Change::RaiseSchema(schema) => return Ok(self.raise_schema(*schema)),
+            Change::SetOverlay(overlay) => self.set_overlay(*overlay)?,
             Change::SetLock(lock) => self.set_lock(lock.as_ref())?,
             Change::BeginRotation(new) => self.begin_rotation(new)?,
             Change::AdvanceRotation { from } => self.advance_rotation(*from)?,

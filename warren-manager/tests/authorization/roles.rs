@@ -24,7 +24,7 @@ const DEPLOYER: &str = "
 const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens
     ListSessions EndSessions PutIdentityProvider DeleteIdentityProvider GetSignInSettings
-    UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
+    UpdateCluster UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
     CreateNotifier ListNotifiers TestNotifier DeleteNotifier EnableBackups DisableBackups CheckBackups
     DeleteIncident AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
 

@@ -46,6 +46,7 @@ impl Host {
             policy: Default::default(),
             acme: Default::default(),
             blobs: PASSIVE,
+            overlay: Default::default(),
             networks: Default::default(),
             registries: Default::default(),
             telemetry: Default::default(),

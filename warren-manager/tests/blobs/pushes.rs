@@ -102,7 +102,7 @@ async fn a_node_reads_only_the_blobs_of_its_containers() {
     let host = Host::found().await;
     let ((id, node), (_, other_node)) = (host.add_node().await, host.add_node().await);
     let description = Some(v1::NodeDescription { hostname: "node".to_owned(), ..Default::default() });
-    let registration = v1::RegisterNodeRequest { node_id: id.clone(), description };
+    let registration = v1::RegisterNodeRequest { node_id: id.clone(), description, ..Default::default() };
     NodesClient::new(node.clone()).register_node(registration).await.expect("registered");
     let hello = v1::Hello { node_id: id, boot_id: "boot".to_owned(), supports_stacks: true, ..Default::default() };
     let hello = tokio_stream::once(v1::AgentMessage { message: Some(Message::Hello(hello)) });

@@ -78,7 +78,8 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         resources: Some(v1::ResourceAmounts { cpu_millis: 64_000, memory_bytes: 1 << 36 }),
         ..Default::default()
     };
-    let request = v1::RegisterNodeRequest { node_id: agent.id.clone(), description: Some(description) };
+    let request =
+        v1::RegisterNodeRequest { node_id: agent.id.clone(), description: Some(description), ..Default::default() };
     let registered = tokio::time::timeout(MAX_WAIT, NodesClient::new(channel.clone()).register_node(request)).await??;
     let subnets = registered.into_inner().node.unwrap_or_default().subnets;
     if let Some((prefix, _)) = subnets.iter().find_map(|subnet| subnet.rsplit_once('.')) {

@@ -59,8 +59,10 @@ impl Client {
     }
 }
 
-/// Link-local addresses do not count: a provider's other customers may be on the same link.
-fn is_private(address: IpAddr) -> bool {
+/// Whether an address is of a private network. Link-local addresses do not count: a provider's other customers may be on
+/// the same link.
+#[must_use]
+pub fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => address.is_private() || SHARED.contains(&address),
         IpAddr::V6(address) => address.is_unique_local(),

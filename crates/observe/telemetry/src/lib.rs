@@ -39,7 +39,7 @@ mod workloads;
 use cli::NativeHistograms;
 
 pub use access::{Access, FileError};
-pub use audience::{CONTAINER_SOURCE_PORTS, ClusterAddresses};
+pub use audience::{CONTAINER_SOURCE_PORTS, ClusterAddresses, is_private};
 pub use exemplar::{Exemplar, Exemplars};
 pub use health::{Checks, Outcome};
 pub use identity::{Identity, name_host};

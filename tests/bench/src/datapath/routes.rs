@@ -27,7 +27,7 @@ pub(super) struct Routes {
 impl Routes {
     /// Containers reach the server at its virtual address, as they do by its name.
     pub(super) fn of_warren() -> Self {
-        let site = Site::new("bench-datapath", 1, 1).and_cluster();
+        let site = Site::new("bench-datapath", 1, 1).and_cluster_with(&["--overlay=vxlan"]);
         let world = &site.world;
         let server = Inside::of(
             world,

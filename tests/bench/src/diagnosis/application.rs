@@ -47,7 +47,7 @@ impl RunningApplication {
         let mut site = Site::new(&format!("bench-{name}"), 1, 1);
         let upstreams = [0, 1].map(|machine| site.inside(machine, || DnsServer::start(DNS_PORT)));
         site.agent_arguments.push(format!("--dns-upstreams=127.0.0.1:{DNS_PORT}"));
-        let site = site.and_cluster();
+        let site = site.and_cluster_with(&["--overlay=vxlan"]);
         let visitors =
             Visitors::new(format!("http://{}", site.address(0)), read::<VisitedPaths>(name, "visitors.toml"));
         let application = Self { name, visitors, _upstreams: upstreams, site };

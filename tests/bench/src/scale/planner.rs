@@ -94,6 +94,7 @@ fn waiting(services: u32, replicas: u32, template: &v1::ServiceSpec) -> State {
         authority: None,
         lock: None,
         rotation: None,
+        overlay: None,
     };
     let mut changes = vec![Change::CreateCluster(Box::new(cluster)), Change::RaiseSchema(SCHEMA)];
     changes.extend((0..NODES).map(|number| Change::PutNode(Box::new(node(number)))));

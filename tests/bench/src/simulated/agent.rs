@@ -135,7 +135,7 @@ impl Agent {
             resources: Some(v1::ResourceAmounts { cpu_millis: 64_000, memory_bytes: 1 << 38 }),
             ..Default::default()
         };
-        v1::RegisterNodeRequest { node_id: self.id.clone(), description: Some(description) }
+        v1::RegisterNodeRequest { node_id: self.id.clone(), description: Some(description), ..Default::default() }
     }
 
     /// Answers the leader's request for the counts from which it derives findings.

@@ -28,7 +28,7 @@ const DROP_BY_DEFAULT: &str = "iptables-nft-restore <<END
 -A INPUT -i lo -j ACCEPT
 -A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 -A INPUT -p tcp -m multiport --dports 80,1024:65535 -j ACCEPT
--A INPUT -p udp --dport 4789 -j ACCEPT
+-A INPUT -p udp --dport 51820 -j ACCEPT
 COMMIT
 END";
 const CLOSE_PORTS: &str = "nft 'table inet closed { chain ports { type filter hook prerouting priority raw; \

@@ -211,9 +211,9 @@ fn a_machine_is_checked_first_and_a_command_that_failed_can_be_repeated() {
     let stranger = format!("--identity {}", laptop.world.path("stranger").display());
     assert!(error(laptop.warren_line(&format!("{init} {stranger}")), 5).contains("belongs to cluster"));
 
-    drop_port(second, "udp dport 4789 drop");
+    drop_port(second, "udp dport 51820 drop");
     let unreached = error(laptop.warren_line(&format!("{add} --timeout 20s")), 1);
-    assert!(unreached.contains("4789/udp does not pass"), "{unreached}");
+    assert!(unreached.contains("51820/udp does not pass"), "{unreached}");
     second.run("nft delete table inet closed");
     assert!(laptop.warren_line(&add).succeeded().starts_with("worker node-2 is ready"));
     drop_port(second, "tcp dport 7443 drop");

@@ -62,7 +62,7 @@ impl Node {
             run_dir: world.path("netns"),
             data_dir: world.path("network"),
             address: None,
-            overlay: OverlayKind::Vxlan,
+            overlay: Some(OverlayKind::Vxlan),
             domain: DOMAIN.to_owned(),
             reach: Vec::new(),
             metrics_port: 0,

@@ -40,7 +40,7 @@ impl Node {
             run_dir: files.join(format!("netns-{at}")),
             data_dir: files.join(format!("network-{at}")),
             address: ADDRESSES[at].parse().ok(),
-            overlay: OverlayKind::Vxlan,
+            overlay: Some(OverlayKind::Vxlan),
             domain: "warren".to_owned(),
             reach: Vec::new(),
             metrics_port: 9465,

@@ -60,6 +60,9 @@ pub struct Tables {
     /// Addresses of the managers' API.
     #[serde(default)]
     pub managers: BTreeSet<SocketAddr>,
+    /// The addresses at which this node reaches managers from outside their private network, by the advertised ones.
+    #[serde(default)]
+    pub public_managers: BTreeMap<IpAddr, IpAddr>,
     /// Ids of the nodes that have stopped answering this one.
     #[serde(default)]
     pub silent: BTreeSet<String>,
@@ -239,9 +242,14 @@ impl Tables {
         }
     }
 
+    /// Returns this node's entry.
+    pub(crate) fn own_entry(&self) -> Option<&v1::NodeEntry> {
+        self.nodes.get(&self.addressing.as_ref()?.node_id)
+    }
+
     /// Returns the address at which other nodes reach this one.
     pub(crate) fn own_address(&self) -> Option<IpAddr> {
-        self.nodes.get(&self.addressing.as_ref()?.node_id)?.address.parse().ok()
+        self.own_entry()?.address.parse().ok()
     }
 
     /// Removes all IPv6 addresses and networks, on a node without IPv6.

@@ -1,7 +1,7 @@
 //! Puts Warren's links into firewalld's zone `trusted`. Only the runtime configuration changes: a zone of Warren's own
 //! would need a reload, which discards the runtime settings of others.
 
-use crate::{CONTAINER_LINKS, overlay::VXLAN_LINK, tool};
+use crate::{CONTAINER_LINKS, overlay::VXLAN_LINK, tool, wireguard};
 
 const PROGRAM: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";
@@ -13,11 +13,11 @@ pub(super) async fn reconcile(named: &[&str], overlay: &str) {
     change(missing.map(|link| format!("--add-interface={link}")).collect()).await;
 }
 
-pub(super) async fn remove(overlay: &str) {
+pub(super) async fn remove(node_id: &str) {
     // This fails if firewalld is not installed, or does not run.
     let Ok(bound) = tool::run(PROGRAM, &[ZONE, "--list-interfaces"], "").await else { return };
     let permanent = tool::run(PROGRAM, &["--permanent", ZONE, "--list-interfaces"], "").await.unwrap_or_default();
-    let own = [&format!("{CONTAINER_LINKS}+"), VXLAN_LINK, overlay];
+    let own = [&format!("{CONTAINER_LINKS}+"), VXLAN_LINK, &wireguard::link_name(node_id)];
     let added = bound.split_whitespace().filter(|link| own.contains(link) && !permanent.contains(link));
     change(added.map(|link| format!("--remove-interface={link}")).collect()).await;
 }

@@ -132,6 +132,8 @@ impl Guards<'_> {
         let mut rules = vec![holding::closed_port()];
         // No later rule would stop these: they go to a container, and isolation leaves open TCP connections alone.
         rules.extend(self.own_links().map(|link| format!("{ESTABLISHED} oifname {link} goto {INTERNAL}")));
+        // What it relays for nodes behind NAT is checked at both ends.
+        rules.extend(self.overlay.iter().map(|link| format!("iifname {link} oifname {link} accept")));
         rules.extend(self.own_links().map(|link| format!("{INVALID} iifname {link} drop")));
         let rooms = holding::room_addresses(self.addressing);
         rules.extend(rooms.map(|(ip, room)| format!("{ip} daddr {room} ct status dnat accept")));
@@ -152,9 +154,17 @@ impl Guards<'_> {
         let gone = format!("oifname != {} oif != lo ", self.containers);
         let virtuals = virtual_networks(self.addressing).map(|network| (network, ""));
         let networks = virtuals.chain(self.addressing.subnets.iter().map(|subnet| (subnet, &*gone)));
-        networks
-            .map(|(network, condition)| format!("{} daddr {network} {condition}goto refuse", family(network)))
-            .collect()
+        let refusal = |(network, condition)| format!("{} daddr {network} {condition}goto refuse", family(network));
+        networks.map(refusal).chain(self.escapes()).collect()
+    }
+
+    /// Drops packets to other nodes' containers while their route is missing: the default route would take them in clear.
+    fn escapes(&self) -> Vec<String> {
+        let outwards = String::from_iter(self.own_links().map(|link| format!("oifname != {link} ")));
+        let ipv6 = self.addressing.cluster.iter().filter(|network| network.addr().is_ipv6());
+        let destinations = ipv6.map(|network| format!("ip6 daddr {network}"));
+        let destinations = destinations.chain([format!("ip daddr {SUBNET} == @subnets4")]);
+        destinations.map(|destination| format!("{destination} {outwards}oif != lo drop")).collect()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
 /// repetition could not tell that cluster from somebody else's. Exit code 5 says that the cluster exists.
 const CREATE: &str = r#"
 mkdir -p /var/lib/warren && : >/var/lib/warren/unfinished-init || exit
-warren cluster init --wait --timeout "$timeout" >/dev/null || [ $? = 5 ]"#;
+warren cluster init --overlay "$overlay" --wait --timeout "$timeout" >/dev/null || [ $? = 5 ]"#;
 const FINISH: &str = "rm -f /var/lib/warren/unfinished-init";
 
 #[derive(Args, Debug)]
@@ -34,6 +34,9 @@ pub(crate) struct Arguments {
     #[cfg(not(feature = "node"))]
     #[arg(long, default_value = "60s", value_parser = warren_manifest::parse::std_duration, value_name = "DURATION")]
     timeout: std::time::Duration,
+    /// What carries containers' traffic between nodes.
+    #[arg(long, value_enum, default_value = "wireguard")]
+    overlay: super::Overlay,
     /// Install Warren on another machine, create the cluster there, and log in to it. The user must be root, or be allowed to use sudo.
     #[arg(long, value_name = "USER@HOST", required = !cfg!(feature = "node"), help_heading = "Another machine")]
     #[cfg_attr(feature = "node", arg(conflicts_with_all = ["data_dir", "hostname"]))]
@@ -62,7 +65,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         if arguments.package.is_given() {
             crate::output::warn("--package is used only with --ssh");
         }
-        return super::machine::init(client, &arguments.directories, &arguments.settling).await;
+        return super::machine::init(client, &arguments.directories, &arguments.settling, arguments.overlay).await;
     }
     #[cfg(feature = "node")]
     let timeout = arguments.settling.timeout;
@@ -91,7 +94,8 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 
     if logged_in.is_none() {
         machine.report("creating the cluster");
-        machine.run(CREATE, &[("timeout", &format!("{}ms", timeout.as_millis()))]).await?;
+        let milliseconds = format!("{}ms", timeout.as_millis());
+        machine.run(CREATE, &[("overlay", arguments.overlay.name()), ("timeout", &milliseconds)]).await?;
         let own_name = env::var("USER").ok().and_then(|user| operator_name(&user).ok());
         let name = arguments.operator.or(own_name).unwrap_or_else(|| "admin".to_owned());
         log_in(&machine, &name, &directory).await?;

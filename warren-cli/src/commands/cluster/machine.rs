@@ -10,7 +10,10 @@ use std::{
 
 use clap::{Args, Subcommand};
 use tonic::transport::Channel;
-use warren_manager::data::{backup, formation};
+use warren_manager::{
+    data::{backup, formation},
+    state::Overlay,
+};
 use warren_manifest::parse;
 use warren_proto::{
     details::Details,
@@ -167,9 +170,11 @@ pub(super) async fn init(
     client: &ClientArguments,
     directories: &DataDirectories,
     settling: &SettleOptions,
+    overlay: super::Overlay,
 ) -> Result<(), Error> {
     let waits = is_manager_unjoined(client, directories).await;
-    let founded = formation::init(&directories.manager(), &settling.hostname())?;
+    let overlay = Overlay::from_proto(overlay.to_proto()).unwrap_or_default();
+    let founded = formation::init(&directories.manager(), &settling.hostname(), overlay)?;
     let directory = directories.manager();
     say!(
         "cluster {} initialized: this machine is its first manager, with its data in {}",

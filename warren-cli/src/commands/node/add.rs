@@ -59,7 +59,12 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
     let nodes = node::list(client).await?;
 
-    let addresses: Vec<_> = info.managers.iter().map(|manager| manager.address.clone()).collect();
+    let mut addresses: Vec<_> = info.managers.iter().map(|manager| manager.address.clone()).collect();
+    // In a cloud, the managers know only their private addresses.
+    let reached = client.login_address(&addresses);
+    if !addresses.contains(&reached) {
+        addresses.push(reached);
+    }
     let machine = Machine::connect(&arguments.destination, &addresses).await?;
     machine.refuse_other_cluster(Some(&info.cluster_id))?;
     let is_manager = arguments.role == MachineRole::Manager;

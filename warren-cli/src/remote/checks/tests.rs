@@ -27,20 +27,19 @@ fn faults(other: &str, expected: &Expectations<'_>) -> Vec<String> {
 
 const FIRST: Expectations<'_> = Expectations { is_manager: true, cluster: None };
 const ON_GOOGLE_CLOUD: &str = "warren:route ens4 0100800A 00000000 0005 0 0 100 FFFFFFFF 0 0 0";
+const OVERLAY_PORT_IN_USE: &str = "warren:udp 1: 0:CA6C";
 const API_PORT_IN_USE: &str = "warren:tcp 0: 00000000000000000000000000000000:1D13 00:0000 0A";
 
 #[test]
 fn all_faults_of_a_machine_are_named_at_once() {
     assert_eq!(faults("", &FIRST), [""; 0]);
-    let lines =
-        ["warren:kernel 5.4.0-200", "warren:time 900", API_PORT_IN_USE, "warren:udp 1: 0:12B5", ON_GOOGLE_CLOUD];
+    let lines = ["warren:kernel 5.4.0-200", "warren:time 900", API_PORT_IN_USE, OVERLAY_PORT_IN_USE, ON_GOOGLE_CLOUD];
     assert_eq!(
         faults(&lines.join("\n"), &FIRST),
         [
             "its kernel 5.4.0-200 is older than 5.8",
             "its clock is 98 s behind this computer's: synchronise both, as with `timedatectl set-ntp true`",
             "port 7443/tcp is in use, and is needed for the manager's API",
-            "port 4789/udp is in use, and is needed for the overlay",
             "its network 10.128.0.1/32 on ens4 lies in the cluster's 10.128.0.0/10: set another `container_network` in \
              its /etc/warren/manager.toml",
         ]
@@ -63,18 +62,19 @@ fn a_cluster_in_another_data_directory_is_left_alone() {
 
 #[test]
 fn a_new_node_must_fit_the_others() {
-    let info = from_value(json!({"managers": [{"address": "192.0.2.1:7443"}], "networks": ["10.0.0.0/8"]}));
-    let nodes =
-        [from_value(json!({"description": {"hostname": "debian", "wireguardPublicKey": "a"}})).expect("a node")];
+    let info = from_value(
+        json!({"managers": [{"address": "192.0.2.1:7443"}], "networks": ["10.0.0.0/8"], "overlay": "OVERLAY_WIREGUARD"}),
+    );
+    let nodes = [from_value(json!({"description": {"hostname": "debian"}})).expect("a node")];
     let expected = Expectations { is_manager: false, cluster: Some((&info.expect("valid"), &nodes)) };
-    let faults = faults(API_PORT_IN_USE, &expected);
+    let faults = faults(&[API_PORT_IN_USE, OVERLAY_PORT_IN_USE].join("\n"), &expected);
     assert_eq!(
         Vec::from_iter(faults.iter().filter_map(|fault| fault.split(':').next())),
         [
+            "port 51820/udp is in use, and is needed for the overlay",
             "its network 10.0.0.0/8 on ens3 lies in the cluster's 10.0.0.0/8",
             "it reaches no manager",
             "the cluster has a node debian already",
-            "the other nodes use wireguard",
         ]
     );
 }

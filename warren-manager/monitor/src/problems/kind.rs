@@ -44,6 +44,7 @@ kinds! {
     NodeUnsteady "node_unsteady",
     NodeCondition "node_condition",
     OverlayBroken "overlay_broken",
+    OverlayUnencrypted "overlay_unencrypted",
     CommitsStalled "commits_stalled",
     ManagerDown "manager_down",
     ManagerBehind "manager_behind",

@@ -5,9 +5,8 @@
 //! the conditions in [`CUTTING_OFF`].
 
 use warren_manager_planner::{Condition, Health, SHUTTING_DOWN};
-use warren_manager_state::{Node, State, ids::NodeId};
+use warren_manager_state::{Node, Overlay, SCHEMA_21, State, ids::NodeId};
 use warren_proto::v1::{self, Problem, Severity};
-use warren_spec::{VXLAN_PORT, WIREGUARD_PORT};
 
 use super::{kind::ProblemKind, problem::ProblemSubject, section::Section};
 
@@ -87,7 +86,7 @@ pub(super) fn broken_overlay(state: &State, report_of: impl Fn(&NodeId) -> v1::O
             more => format!(" and {more} more"),
         };
         let (cause, next_step) =
-            explain_path([node, peer], first.lost_size, [&report.advice, &report_of(&peer.id).advice]);
+            explain_path(state, [node, peer], first.lost_size, [&report.advice, &report_of(&peer.id).advice]);
         let [from, to] = [node, peer].map(|end| &end.description.hostname);
         let message = format!("containers on {from} cannot reach those on {to}{others}: {cause}");
         Some(ProblemSubject::node(node).advise(next_step).has(ProblemKind::OverlayBroken, Severity::Critical, message))
@@ -95,14 +94,30 @@ pub(super) fn broken_overlay(state: &State, report_of: impl Fn(&NodeId) -> v1::O
     state.nodes().filter_map(|node| of_node(node)).collect()
 }
 
+/// Returns the problem of a cluster that has VXLAN because that was the default.
+pub(super) fn unchosen_overlay(state: &State) -> Option<Problem> {
+    let can_choose = state.schema() >= SCHEMA_21 && state.overlay().is_none();
+    let has_vxlan = state.nodes().any(|node| state.overlay_of(node) == Overlay::Vxlan);
+    let next_step = "run `warren cluster update --overlay wireguard`, or `--overlay vxlan` if you trust the network";
+    let message = "containers' traffic between nodes is not encrypted".to_owned();
+    let subject = ProblemSubject::cluster().advise(next_step);
+    (can_choose && has_vxlan).then(|| subject.has(ProblemKind::OverlayUnencrypted, Severity::Warning, message))
+}
+
 /// Returns why the path between two nodes is broken, and the next step.
-fn explain_path(ends: [&Node; 2], lost_size: u32, advice: [&str; 2]) -> (String, String) {
-    let port = match ends.map(|end| end.description.wireguard_public_key.is_empty()) {
-        [true, true] => VXLAN_PORT,
-        [false, false] => WIREGUARD_PORT,
-        _ => return ("only one of them uses WireGuard".to_owned(), "give all agents the same --overlay".to_owned()),
-    };
-    let [Some(from), Some(to)] = ends.map(|end| end.description.address) else {
+fn explain_path(state: &State, ends: [&Node; 2], lost_size: u32, advice: [&str; 2]) -> (String, String) {
+    let overlay = state.overlay_of(ends[0]);
+    let [has_key, peer_has_key] = ends.map(|end| !end.description.wireguard_public_key.is_empty());
+    if state.overlay() != Some(Overlay::Vxlan) && has_key != peer_has_key {
+        let next_step = "set `overlay = \"wireguard\"` for the agent of the other, or upgrade it";
+        return ("only one of them uses WireGuard".to_owned(), next_step.to_owned());
+    }
+    if overlay == Overlay::Vxlan && ends.iter().any(|end| end.description.public_address.is_some()) {
+        let next_step = "run `warren cluster update --overlay wireguard`";
+        return ("one of them is behind NAT, which VXLAN does not pass".to_owned(), next_step.to_owned());
+    }
+    let port = overlay.port();
+    let [Some(from), Some(to)] = ends.map(|end| end.description.public_address.or(end.description.address)) else {
         return ("one of them has no address".to_owned(), "set --advertise-addr of its agent".to_owned());
     };
     if lost_size > 0 {

@@ -39,6 +39,7 @@ fn action(path: &str) -> Option<&'static str> {
         ("Cluster", "GetUnlockKey" | "SetLock") | ("Lock", _) => "manage or use the unlock key",
         ("Cluster", "RemoveManager" | "UpdateManager") => "change or remove managers",
         ("Cluster", "RotateAuthority") => "rotate the CA",
+        ("Cluster", "UpdateCluster") => "change the cluster's settings",
         ("Containers", "ListUnmovableContainers") | ("Nodes", _) => "change, drain or remove nodes",
         ("Deployments", "RestartContainers" | "RestartService") => "restart services",
         ("Deployments", "RollbackService") => "roll back services",

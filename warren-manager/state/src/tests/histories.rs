@@ -299,6 +299,7 @@ fn cluster_change() -> impl Strategy<Value = Change> {
     prop_oneof![
         Just(Change::CreateCluster(Box::new(founded().cluster.map(|known| (*known).clone()).expect("founded")))),
         (OLDEST_WRITTEN_SCHEMA..=SCHEMA).prop_map(Change::RaiseSchema),
+        prop_oneof![Just(Overlay::WireGuard), Just(Overlay::Vxlan)].prop_map(Change::SetOverlay),
         any::<bool>().prop_map(move |locked| Change::SetLock(locked.then(sealed))),
         id("authority", 2).prop_map(move |certificate| Change::BeginRotation(authority(certificate))),
         any::<bool>().prop_map(|signs| Change::AdvanceRotation { from: signs.into() }),
@@ -509,6 +510,7 @@ fn kind_of(change: &Change) -> usize {
         Change::Incident(_) => 60,
         Change::Scale(_) => 61,
         Change::Session(_) => 62,
+        Change::SetOverlay(_) => 63,
     }
 }
 
@@ -526,7 +528,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..63).collect());
+    assert_eq!(kinds, (0..64).collect());
 }
 
 proptest! {

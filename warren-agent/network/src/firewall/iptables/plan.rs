@@ -78,7 +78,9 @@ pub(super) fn additions(listed: &str, overlay: &str, is_v6: bool, host: &HostSer
     if let Some(place) = forwarding {
         // Only the default keeps other links from the ports that Docker's containers have not published.
         let mut rules = Vec::from_iter(bridges_of_docker(listed).map(|bridge| format!("-o {bridge} -j RETURN")));
-        rules.extend([format!("-i {containers} -j ACCEPT"), format!("-i {overlay} -o {containers} -j ACCEPT")]);
+        rules.push(format!("-i {containers} -j ACCEPT"));
+        // From overlay to overlay, it relays for nodes behind NAT.
+        rules.extend(links.map(|link| format!("-i {overlay} -o {link} -j ACCEPT")));
         rules.extend(
             [format!("-o {containers}"), format!("-i {overlay}"), format!("-o {overlay}")]
                 .map(|link| format!("{link} {REPLIES}")),

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use tonic::{Code, transport::Channel};
 use warren_agent::membership;
 use warren_manager::data::formation;
@@ -42,7 +43,13 @@ pub(super) async fn run(
         Some(token) => {
             let request = Request::new()?;
             match ask_admission(&token, &request, address, &member, directories, settling).await? {
-                Admission::Granted(joined) => return set_up(client, &joined, &request, directories, settling).await,
+                Admission::Granted(mut joined) => {
+                    // In a cloud, the managers know only their private addresses.
+                    if joined.role() == v1::Role::Worker && !reaches_any(&joined.managers, &token).await {
+                        joined.managers = vec![address.to_owned()];
+                    }
+                    return set_up(client, &joined, &request, directories, settling).await;
+                }
                 // An agent that has enrolled beside a manager has not used a token yet.
                 Admission::HasRole(v1::Role::Worker) if membership::check_free(&directories.agent()).is_ok() => {}
                 Admission::HasRole(_) if is_news => {}
@@ -151,6 +158,18 @@ impl Recognized {
 async fn connect(dialer: Dialer) -> Result<ClusterClient<Channel>, Error> {
     let unreachable = |error| Error::NotJoined { manager: dialer.to_string(), why: warren_pki::reason(&error) };
     dialer.connect().await.map(ClusterClient::new).map_err(unreachable)
+}
+
+/// Whether a manager of the token's cluster answers at one of these addresses.
+async fn reaches_any(addresses: &[String], token: &Token) -> bool {
+    let attempts = addresses.iter().map(async |address| connect(Dialer::newcomer(address, token)?).await);
+    let mut attempts = FuturesUnordered::from_iter(attempts);
+    while let Some(attempt) = attempts.next().await {
+        if attempt.is_ok() {
+            return true;
+        }
+    }
+    false
 }
 
 /// A cluster's answer to a token.
