@@ -337,11 +337,8 @@ impl Proxy {
             return misdirected("this host requires a client certificate: open a new connection for it");
         }
         check_connection(client.server_name.as_deref())?;
-        // Without `cors`, the container answers preflight requests.
-        let is_for_container = route.policy.cors.is_none() && route.respond.is_none() && route.redirect.is_none();
-        let needs_no_password =
-            is_preflight || is_for_container && cors::is_preflight(request.method(), request.headers());
-        route.policy.admit(needs_no_password, request.headers(), client.address(), &path).await?;
+        // Only a preflight request that the ingress answers itself: a container might send a page in response.
+        route.policy.admit(is_preflight, request.headers(), client.address(), &path).await?;
         // Before `forward_auth`: browsers send these requests without cookies.
         if let Some(cors) = route.policy.cors.as_ref().filter(|_| is_preflight) {
             return Err(Box::new(cors.preflight(request.headers())));

@@ -8,7 +8,7 @@ async fn a_forged_preflight_request_needs_a_password() {
     let respond = v1::FixedResponse { status: 200, body: "secret".to_owned(), ..Default::default() };
     let fixed = v1::IngressPath { path: "/secret".to_owned(), respond: Some(respond), ..Default::default() };
     let cors = v1::Cors { allow_origins: vec!["*".to_owned()], ..Default::default() };
-    for (cors, path, method) in [(None, "/secret", "GET"), (Some(cors), "/", "G,T")] {
+    for (cors, path, method) in [(None, "/", "GET"), (None, "/secret", "GET"), (Some(cors), "/", "G,T")] {
         let fixed = fixed.clone();
         let protect = |spec: &mut v1::IngressSpec| {
             spec.rules[0].paths.push(fixed);
