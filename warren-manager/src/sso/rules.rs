@@ -14,8 +14,16 @@ const MAX_NAME: usize = 200;
 const GOOGLE: &str = "https://accounts.google.com";
 
 /// The events of GitHub Actions that anybody can cause in a public repository, and whose jobs run as its main branch.
-const EVENTS_OF_STRANGERS: [&str; 7] =
-    ["pull_request_target", "issue_comment", "issues", "discussion", "discussion_comment", "fork", "watch"];
+const EVENTS_OF_STRANGERS: [&str; 8] = [
+    "pull_request_target",
+    "issue_comment",
+    "issues",
+    "discussion",
+    "discussion_comment",
+    "fork",
+    "watch",
+    "workflow_run",
+];
 
 /// Why a condition does not hold.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -220,7 +228,9 @@ mod tests {
     fn a_branch_admits_no_job_that_a_stranger_has_caused() {
         let branch = [("repository", "acme/shop"), ("ref", "refs/heads/main")];
         let job = |event: &str| json!({"repository": "acme/shop", "ref": "refs/heads/main", "event_name": event});
-        for (event, is_admitted) in [("push", true), ("pull_request_target", false), ("issue_comment", false)] {
+        for (event, is_admitted) in
+            [("push", true), ("pull_request_target", false), ("issue_comment", false), ("workflow_run", false)]
+        {
             assert_eq!(admits("", &branch, &job(event)), is_admitted, "{event}");
             assert!(admits("", &[branch[0], branch[1], ("event_name", event)], &job(event)), "{event}");
         }
