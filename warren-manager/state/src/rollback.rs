@@ -26,6 +26,20 @@ pub struct Rollback {
     pub at: Timestamp,
 }
 
+impl ServiceSpec {
+    /// Restricts the ports to loopback that `current` has there: a rollback must not open them again.
+    pub fn keep_on_loopback(&mut self, current: &Self) {
+        for restricted in current.ports.iter().filter(|port| !port.host_ip.is_empty()) {
+            let same = self.ports.iter_mut().filter(|port| {
+                let has_number =
+                    port.host_port == restricted.host_port || port.container_port == restricted.container_port;
+                port.host_port != 0 && has_number && protocol_name(port) == protocol_name(restricted)
+            });
+            same.for_each(|port| port.host_ip.clone_from(&restricted.host_ip));
+        }
+    }
+}
+
 impl State {
     /// Returns the spec that a rollback gives a service. Its mounts name the versions that are no longer current, so the
     /// secrets themselves, and their other users, stay as they are.
@@ -36,15 +50,7 @@ impl State {
             let earlier = self.value_in(to, kind, mount).map(|it| it.sequence).filter(|it| Some(*it) != current);
             mount.version = earlier.unwrap_or(0);
         }
-        // A rollback must not open a port that has been restricted to loopback.
-        for restricted in service.spec.ports.iter().filter(|port| !port.host_ip.is_empty()) {
-            let same = spec.ports.iter_mut().filter(|port| {
-                let has_number =
-                    port.host_port == restricted.host_port || port.container_port == restricted.container_port;
-                port.host_port != 0 && has_number && protocol_name(port) == protocol_name(restricted)
-            });
-            same.for_each(|port| port.host_ip.clone_from(&restricted.host_ip));
-        }
+        spec.keep_on_loopback(&service.spec);
         spec
     }
 

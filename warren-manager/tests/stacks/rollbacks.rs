@@ -289,13 +289,15 @@ async fn a_pruned_secret_is_erased_by_creating_and_removing_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_port_on_loopback_stays_there_when_its_service_is_rolled_back() {
+async fn a_port_on_loopback_stays_there_when_its_service_or_stack_is_rolled_back() {
     let manager = Manager::current().await;
     for address in ["", "127.0.0.1"] {
         let ports = json!([{"containerPort": 80, "hostPort": 8080, "hostIp": address}]);
         manager.apply("", &[service_with("web", json!({"ports": ports}))]).await;
     }
     manager.undo("web", 1).await.expect("rolled back");
+    assert_eq!(manager.stored("web").spec.ports[0].host_ip, "127.0.0.1");
+    manager.undo_stack(1).await.expect("rolled back");
     assert_eq!(manager.stored("web").spec.ports[0].host_ip, "127.0.0.1");
 }
 
