@@ -42,6 +42,8 @@ fn metrics_are_for_members_and_private_networks_but_not_for_strangers_or_contain
     assert_eq!(statuses(&site, &[], "/metrics"), ["403"; 2]);
     assert_eq!(statuses(&site, &[], "/findings")[1], "403");
     assert_eq!(statuses(&site, &[], "/health"), ["200"; 2]);
+    let checks = || run("curl", &["--noproxy", "*", &format!("http://{}:9465/ready", site.address(0))]).succeeded();
+    assert!(!checks().contains("containerd") && site.inside(0, checks).contains("containerd"), "{}", checks());
     assert_eq!(statuses(&site, &["--interface", PRIVATE], "/metrics"), ["200"; 2]);
     for (at, container) in containers.iter().enumerate() {
         assert_eq!(site.inside(at, || statuses(&site, &[], "/metrics")), ["200"; 2], "node {at}");

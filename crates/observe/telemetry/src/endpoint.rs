@@ -135,6 +135,11 @@ impl Gate {
         }
         Some((StatusCode::FORBIDDEN, UNTRUSTED).into_response())
     }
+
+    /// Whether a client learns why a health check fails. The reasons name services, paths and addresses.
+    fn may_read_checks(&self, client: Client, headers: &HeaderMap) -> bool {
+        client.is_trusted(&(self.cluster)(), &self.access.allowed) || self.refusal(client, headers).is_none()
+    }
 }
 
 impl fmt::Debug for Gate {
@@ -300,16 +305,19 @@ struct Served {
     scrapers: Scrapers,
 }
 
-async fn health(State(Served { endpoint, .. }): State<Served>) -> Response {
-    report(&endpoint.health)
+async fn health(State(served): State<Served>, Extension(client): Extension<Client>, headers: HeaderMap) -> Response {
+    report(&served.endpoint.health, served.gate.may_read_checks(client, &headers))
 }
 
-async fn ready(State(Served { endpoint, .. }): State<Served>) -> Response {
-    report(&endpoint.ready)
+async fn ready(State(served): State<Served>, Extension(client): Extension<Client>, headers: HeaderMap) -> Response {
+    report(&served.endpoint.ready, served.gate.may_read_checks(client, &headers))
 }
 
-fn report(checks: &Checks) -> Response {
-    let report = checks.evaluate();
+fn report(checks: &Checks, is_detailed: bool) -> Response {
+    let mut report = checks.evaluate();
+    if !is_detailed {
+        report.checks.clear();
+    }
     let status = if report.status == "ok" { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(report)).into_response()
 }
