@@ -213,8 +213,8 @@ pub struct NodeArguments {
     /// Overlay of a cluster that `warren up` creates, and of one from before 0.4.0 until `warren cluster update` sets it.
     #[arg(long, env = "WARREN_OVERLAY", value_enum)]
     pub overlay: Option<network::OverlayKind>,
-    /// Cluster endpoints that containers may connect to, comma-separated: managers (the managers' API), metrics (of
-    /// managers and agents), or the word `nothing`.
+    /// Endpoints that containers may connect to, comma-separated: managers (the managers' API), metrics (of managers
+    /// and agents), metadata (the cloud's metadata service), or the word `nothing`.
     #[arg(
         long,
         env = "WARREN_CONTAINERS_REACH",

@@ -319,6 +319,26 @@ fn outbound_traffic_uses_the_nodes_address() {
 }
 
 #[test]
+fn the_metadata_service_of_a_cloud_is_closed_to_containers_unless_allowed() {
+    const METADATA: &str = "169.254.169.254";
+    let world = World::empty("metadata");
+    let cloud = ExternalHost::new(&world);
+    let _ = World::run(cloud.command("ip").args(["addr", "add", METADATA, "dev", "lo"])).succeeded();
+    let _ = run("ip", &["route", "add", "default", "via", ExternalHost::THERE]).succeeded();
+    let _server = Process::start("metadata", cloud.command("busybox").args(["httpd", "-f"]), world.directory.path());
+    let mut world = world.and_warren();
+    let client = Inside::of(&world, "client", &[]);
+    let connects =
+        |world: &World, address: &str| client.shell(world, &format!("nc -w 1 {address} 80 </dev/null")).0 == 0;
+    until("the server answers", || connects(&world, ExternalHost::THERE).then_some(()));
+    assert!(!connects(&world, METADATA));
+
+    let _ = world.agent.take().expect("it runs").terminate();
+    world.start_agent(&["--containers-reach=metrics,metadata"]);
+    until("it is open", || connects(&world, METADATA).then_some(()));
+}
+
+#[test]
 fn ports_are_published_on_the_node() {
     let world = World::empty("publish");
     let outside = ExternalHost::new(&world);

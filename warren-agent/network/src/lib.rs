@@ -160,7 +160,7 @@ pub struct Options {
     pub overlay: Option<OverlayKind>,
     /// DNS domain of service names.
     pub domain: String,
-    /// Endpoints of the cluster itself to which containers may connect.
+    /// Endpoints of the cluster and its machines to which containers may connect.
     pub reach: Vec<Reach>,
     /// The port of the agents' metrics.
     pub metrics_port: u16,
@@ -188,14 +188,16 @@ impl Options {
     }
 }
 
-/// Endpoints of the cluster itself to which containers may connect.
+/// Endpoints of the cluster and its machines to which containers may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Reach {
     /// The managers' API.
     Managers,
     /// The metrics of managers and agents.
     Metrics,
-    /// Neither.
+    /// The metadata service of the machine's cloud.
+    Metadata,
+    /// None of these.
     Nothing,
 }
 

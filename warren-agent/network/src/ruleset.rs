@@ -51,7 +51,17 @@ pub(super) struct BlockedEndpoints {
     pub(super) served: BTreeSet<u16>,
     /// The ports of metrics. Containers may connect to them, but from source ports that show what they are.
     pub(super) metrics: BTreeSet<u16>,
+    /// Whether [`METADATA_SERVICES`] are among them.
+    pub(super) has_metadata: bool,
 }
+
+/// Where clouds serve a machine's credentials and its user data, on port 80: most of them, AWS over IPv6, and Scaleway.
+const METADATA_SERVICES: [(&str, &str); 4] = [
+    ("closed4", "169.254.169.254"),
+    ("closed6", "fd00:ec2::254"),
+    ("closed4", "169.254.42.42"),
+    ("closed6", "fd00:42::42"),
+];
 
 /// A port that is not published, because another service publishes it too or a process of the node listens on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,6 +215,11 @@ pub(super) fn render(
         rules.add("closed-elsewhere", at.port().to_string(), None);
         rules.add(if at.is_ipv4() { "closed4" } else { "closed6" }, format!("{} . {}", at.ip(), at.port()), None);
     }
+    if closed.has_metadata {
+        for (set, address) in METADATA_SERVICES {
+            rules.add(set, format!("{address} . 80"), None);
+        }
+    }
     out.push_str(&guards::render(addressing, &rules, overlay));
     if let Some(overlay) = overlay.filter(|_| tables.has_fallen_silent) {
         out.push_str(&guards::silence(overlay));
@@ -334,6 +349,7 @@ mod tests {
     #[test]
     fn rules_forward_only_to_healthy_endpoints() {
         let closed = BlockedEndpoints {
+            has_metadata: false,
             here: [7443].into(),
             served: [7443, 9464].into(),
             metrics: [9464].into(),
