@@ -91,6 +91,8 @@ pub(crate) enum Error {
     NotEnded { service: String, timeout: Duration, why: String },
     #[error("containers of {service} are still there after {} s: {left}", timeout.as_secs())]
     NotGone { service: String, timeout: Duration, left: String },
+    #[error("visitors cannot reach {0}")]
+    NotListening(String),
     #[error("https://{host} is not served: {why}")]
     NoHttps { host: String, why: String },
     #[error("{}", joined(.0))]
@@ -234,6 +236,7 @@ impl Error {
             | Self::NotCompleted { .. }
             | Self::NotGone { .. }
             | Self::NoHttps { .. }
+            | Self::NotListening(_)
             | Self::NotEnded { .. }
             | Self::ServiceFailed { .. }
             | Self::NotSignalled { .. }

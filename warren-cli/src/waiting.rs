@@ -3,6 +3,7 @@
 pub(crate) mod certificates;
 pub(crate) mod containers;
 pub(crate) mod display;
+mod listening;
 pub(crate) mod rollouts;
 
 use std::{
@@ -115,10 +116,15 @@ pub(crate) async fn planned(client: &ClientArguments, plan: &v1::Plan, wait: Wai
     let mut services = fetch(client, objects.map(|object| object.id.as_str())).await?;
     // The change that is waited for is the plan, even if it has left a service as it was.
     services.iter_mut().for_each(|service| service.updated_at = plan.planned_at);
-    ready(client, services, wait).await?;
+    ready(client, services.clone(), wait).await?;
 
     let ingresses = applied.filter(|object| object.kind() == ObjectKind::Ingress);
-    certificates::issued(client, &Vec::from_iter(ingresses.map(|object| object.id.clone())), wait).await
+    let ingresses = Vec::from_iter(ingresses.map(|object| object.id.clone()));
+    retry_while_unavailable(Some(Instant::now() + wait.timeout.value), async || {
+        listening::check(client, &services, &ingresses).await
+    })
+    .await?;
+    certificates::issued(client, &ingresses, wait).await
 }
 
 /// Returns the services and jobs with these ids.

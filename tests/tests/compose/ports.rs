@@ -1,6 +1,6 @@
 //! Published ports of a project.
 
-use warren_tests::{Site, run, until};
+use warren_tests::{Site, World, run, until};
 
 use super::Project;
 
@@ -25,4 +25,23 @@ fn ports_answer_over_ipv6_while_names_lead_to_ipv4() {
     let lookups = "compose exec web sh -c 'nslookup web.; nslookup web-1.; nslookup $(hostname).; hostname -i'";
     let names = project.shell(lookups).succeeded();
     assert!(names.matches("Name:").count() == 3 && !names.contains("::"), "{names}");
+}
+
+#[test]
+fn a_first_release_that_its_visitors_cannot_reach_is_no_success() {
+    const COMPOSE: &str = "
+services:
+  loopback: {image: $IMAGE, init: true, command: 'httpd -f -p 127.0.0.1:80', ports: ['8080:80']}
+  elsewhere: {image: $IMAGE, init: true, command: httpd -f -p 81, x-warren: {host: shop.test, port: 80}}
+  unvisited: {image: $IMAGE, init: true, command: httpd -f -p 81, expose: [80]}
+";
+    let world = World::with_warren("compose-deaf");
+    let project = Project::new(&world, COMPOSE);
+    let _ = project.compose("up").succeeded();
+    for service in ["loopback", "elsewhere"] {
+        let outcome = project.compose(&format!("up --wait {service}"));
+        let said = format!("visitors cannot reach shop/{service}");
+        assert!(outcome.code == 1 && outcome.stderr.contains(&said), "{outcome:?}");
+    }
+    let _ = project.compose("up --wait unvisited").succeeded();
 }
