@@ -26,13 +26,13 @@ pub struct ClusterAddresses {
 
 /// The client of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Client {
+pub(crate) struct Requester {
     pub(crate) address: IpAddr,
     port: u16,
     is_this_machine: bool,
 }
 
-impl Client {
+impl Requester {
     /// `local` is the server's end of the connection.
     pub(crate) fn new(remote: SocketAddr, local: Option<SocketAddr>) -> Self {
         let address = remote.ip().to_canonical();
@@ -87,7 +87,7 @@ mod tests {
             subnets: vec!["10.128.0.0/24".parse().unwrap()],
         };
         let allowed: Vec<_> = allowed.iter().map(|text| network(text).unwrap()).collect();
-        Client::new(remote.parse().unwrap(), "203.0.113.1:9464".parse().ok()).is_trusted(&cluster, &allowed)
+        Requester::new(remote.parse().unwrap(), "203.0.113.1:9464".parse().ok()).is_trusted(&cluster, &allowed)
     }
 
     #[test]

@@ -41,7 +41,7 @@ use warren_connections::{Connections, Permit};
 
 use self::{scrapers::Scrapers, scrapes::Scrapes};
 use crate::{
-    Access, Checks, ClusterAddresses, FileError, Meters, access::Tls, audience::Client, cli::NativeHistograms,
+    Access, Checks, ClusterAddresses, FileError, Meters, access::Tls, audience::Requester, cli::NativeHistograms,
     exposition::Format, series::StartTime,
 };
 
@@ -124,7 +124,7 @@ struct Gate {
 
 impl Gate {
     /// Returns the response to a client that may not.
-    fn refusal(&self, client: Client, headers: &HeaderMap) -> Option<Response> {
+    fn refusal(&self, client: Requester, headers: &HeaderMap) -> Option<Response> {
         const UNTRUSTED: &str = "metrics are not served to this client: set --metrics-token-file or --metrics-allow\n";
 
         if !self.access.allows(headers) {
@@ -137,7 +137,7 @@ impl Gate {
     }
 
     /// Whether a client learns why a health check fails. The reasons name services, paths and addresses.
-    fn may_read_checks(&self, client: Client, headers: &HeaderMap) -> bool {
+    fn may_read_checks(&self, client: Requester, headers: &HeaderMap) -> bool {
         client.is_trusted(&(self.cluster)(), &self.access.allowed) || self.refusal(client, headers).is_none()
     }
 }
@@ -164,7 +164,9 @@ impl Listener {
         document: impl Fn() -> T + Send + Sync + 'static,
     ) -> Self {
         let document = Arc::new(document);
-        let handler = move |State(served): State<Served>, Extension(client): Extension<Client>, headers: HeaderMap| async move {
+        let handler = move |State(served): State<Served>,
+                            Extension(client): Extension<Requester>,
+                            headers: HeaderMap| async move {
             if let Some(refusal) = served.gate.refusal(client, &headers) {
                 return refusal;
             }
@@ -230,7 +232,7 @@ impl Endpoint {
                 accepted = connections.accept(&tcp) => accepted,
                 () = &mut shutdown => break,
             };
-            let router = router.clone().layer(Extension(Client::new(client, stream.local_addr().ok())));
+            let router = router.clone().layer(Extension(Requester::new(client, stream.local_addr().ok())));
             tasks.spawn(answer(stream, tls.clone(), router, permit, end.clone()));
         }
         end.cancel();
@@ -305,11 +307,11 @@ struct Served {
     scrapers: Scrapers,
 }
 
-async fn health(State(served): State<Served>, Extension(client): Extension<Client>, headers: HeaderMap) -> Response {
+async fn health(State(served): State<Served>, Extension(client): Extension<Requester>, headers: HeaderMap) -> Response {
     report(&served.endpoint.health, served.gate.may_read_checks(client, &headers))
 }
 
-async fn ready(State(served): State<Served>, Extension(client): Extension<Client>, headers: HeaderMap) -> Response {
+async fn ready(State(served): State<Served>, Extension(client): Extension<Requester>, headers: HeaderMap) -> Response {
     report(&served.endpoint.ready, served.gate.may_read_checks(client, &headers))
 }
 
@@ -324,7 +326,7 @@ fn report(checks: &Checks, is_detailed: bool) -> Response {
 
 async fn metrics(
     State(Served { endpoint, gate, scrapes, scrapers }): State<Served>,
-    Extension(client): Extension<Client>,
+    Extension(client): Extension<Requester>,
     version: Version,
     headers: HeaderMap,
 ) -> Response {
