@@ -26,6 +26,8 @@ warren cluster token ls
 warren cluster token rotate --role worker
 warren cluster token rotate --role cook
 warren cluster token ls --filter colour=red
+warren cluster update --overlay wireguard
+warren cluster update --overlay gre
 warren cluster rm 7
 warren cluster backup /nonexistent/backup
 warren cluster backup $DIRECTORY/backup
