@@ -267,9 +267,9 @@ fn a_host_without_its_certificate_is_no_success_and_is_not_served_in_plain_text(
         || curl(&["--write-out", " %{http_code}", "--header", "Host: shop.example.com", "127.0.0.1"]).stdout;
 
     for attempt in ["new", "unchanged"] {
-        let error = project.compose("up --wait --timeout 300").failed(1);
+        let Output { code, stderr: error, .. } = project.compose("up --wait --timeout 300");
         assert!(
-            error.contains("https://shop.example.com is not served") && error.contains("/dir"),
+            code == 1 && error.contains("https://shop.example.com is not served") && error.contains("/dir"),
             "{attempt}: {error}"
         );
     }

@@ -28,7 +28,8 @@ fn failing_requests_come_first_and_each_problem_ends_with_its_cause() {
         ..Server::new(1)
     };
     let api = Server { delay_ms: 0, env: ", FAIL_PERCENT: '100'", ..Server::new(1) };
-    let _ = world.apply(&format!("{}---\n{}", deaf.manifest(), api.manifest()), &["--wait"]).succeeded();
+    let applied = world.apply(&format!("{}---\n{}", deaf.manifest(), api.manifest()), &["--wait"]);
+    assert!(applied.failed(1).contains("visitors cannot reach deaf"));
     let _ = world.warren_line("ingress create site --service api --port 8000").succeeded();
     wait_for(&world, "deaf: not listening on 8000/tcp, but on 9000/tcp");
     wait_for(&world, "nightly: run 1 failed");

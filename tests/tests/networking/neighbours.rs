@@ -29,7 +29,7 @@ fn hosts_in_the_container_network_are_served_and_seen() {
     world.create(
         "web",
         2,
-        &["--stack", "shop", "--publish", "8080:80", "--publish", "51820:51820/udp", "--init"],
+        &["--stack", "shop", "--publish", "8080:80", "--publish", "51821:51821/udp", "--init"],
         SERVER,
     );
     let seen_at = |machine| -> BTreeSet<String> {

@@ -213,7 +213,7 @@ fn the_successor_of_a_removed_container_at_its_address_gets_only_new_connections
 
 #[test]
 fn a_connection_to_a_lost_machine_loses_the_shortcut_with_its_translation() {
-    let site = Site::new("shortcut-lost", 1, 2).and_cluster();
+    let site = Site::new("shortcut-lost", 1, 2).and_cluster_with(&["--overlay=vxlan"]);
     let options: [&[&str]; 2] = [&["--constraint=node.hostname==node-0"], &["--constraint=node.hostname!=node-0"]];
     let pair = Pair::new(&site.world, options);
     let connection = pair.connect(pair.addresses[0]);
