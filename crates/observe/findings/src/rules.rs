@@ -50,6 +50,8 @@ pub(crate) fn sort(findings: &mut [Finding]) {
 fn severity(finding: &Finding) -> Severity {
     match finding.kind() {
         Kind::DiskFull | Kind::OomKills | Kind::OpenFiles | Kind::NotAllowed | Kind::CrashLoop => Severity::Warning,
+        // Health checks ask `localhost`, and fail while a container starts.
+        Kind::ConnectFailures if finding.subject == LOCALHOST => Severity::Info,
         Kind::ConnectFailures if finding.share >= f64::from(MOST) => Severity::Warning,
         _ => Severity::Info,
     }
