@@ -31,6 +31,7 @@ mod window;
 pub use clock::Seconds;
 pub use diagnosis::{Diagnosis, complaints};
 pub use evidence::{Evidence, LastRequests};
+pub use rules::LOCALHOST;
 pub use signals::{ServiceSignals, Signals, UsualValues};
 pub use summary::Summary;
 pub use window::{FULL, INTERVAL, LENGTH, Reading, Window};

@@ -14,11 +14,12 @@ use warren_measurements::limits::MOST;
 use warren_proto::v1::{Finding, FindingKind as Kind, Severity};
 
 pub(crate) use self::{
-    network::{IsIsolated, LOCALHOST, connect_fault, dns_fault, peer},
+    network::{IsIsolated, connect_fault, dns_fault, peer},
     threshold::QUIET,
     waiting::{neighbour, resource},
 };
 use crate::tally::Tallies;
+pub use network::LOCALHOST;
 
 /// The factor by which a share of failed operations is worse than the same share of delayed ones, or of lost time. So
 /// 10 % of failures rank with a service that never gets to run.
@@ -50,8 +51,6 @@ pub(crate) fn sort(findings: &mut [Finding]) {
 fn severity(finding: &Finding) -> Severity {
     match finding.kind() {
         Kind::DiskFull | Kind::OomKills | Kind::OpenFiles | Kind::NotAllowed | Kind::CrashLoop => Severity::Warning,
-        // Health checks ask `localhost`, and fail while a container starts.
-        Kind::ConnectFailures if finding.subject == LOCALHOST => Severity::Info,
         Kind::ConnectFailures if finding.share >= f64::from(MOST) => Severity::Warning,
         _ => Severity::Info,
     }

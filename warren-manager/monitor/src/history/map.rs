@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use warren_findings::Evidence;
+use warren_findings::LOCALHOST;
 use warren_manager_state::{Service, State, ids::ServiceId};
 use warren_proto::v1::{self, MapVertexKind};
 use warren_spec::Stack;
@@ -21,9 +22,6 @@ use super::{
     quantity::{OTHER, Quantity, is_outside_host},
     sums::{Count, Sums},
 };
-
-/// The peer that nodes report for a container's connections to itself. Those make no edge.
-const LOCALHOST: &str = "localhost";
 
 /// The peer that nodes report for outside addresses without a name.
 const EXTERNAL: &str = "external";

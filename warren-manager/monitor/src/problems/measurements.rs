@@ -10,7 +10,7 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use warren_findings::{LastRequests, text};
+use warren_findings::{LOCALHOST, LastRequests, text};
 use warren_manager_state::{Incident, Service, State, clock::Timestamp, stack_named};
 use warren_proto::v1::{self, CauseKind, FindingKind, Problem, Severity};
 use warren_spec::short_id;
@@ -30,6 +30,9 @@ const REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The time within which a new leader finds a lasting delay again: the 20 s that it must last, and 15 s for first reports.
 const RELEARNING: Duration = Duration::from_secs(35);
+
+/// How long after a container has become ready the findings of its start may still be reported as ongoing.
+const AFTER_START: Duration = Duration::from_secs(120);
 
 /// The most findings below a problem. A notification should fit on a phone's screen.
 const MAX_FINDINGS: usize = 3;
@@ -69,13 +72,21 @@ impl Measured<'_> {
             if !is_listed {
                 problems.extend(self.other_incident(own, &open));
             }
-            add_findings(own, problems);
+            add_findings(own, self.has_recent_start(own.service), problems);
 
             for problem in problems.iter_mut().filter(|problem| own.has(problem)) {
                 self.explain(own, problem);
                 self.name_incident(own, &open, problem);
             }
         }
+    }
+
+    /// Whether one of a service's containers is starting, or has just done so.
+    fn has_recent_start(&self, service: &Service) -> bool {
+        let mut live = self.state.containers_of(&service.id).filter(|container| container.is_live());
+        live.any(|container| {
+            container.status.is_starting() || self.now.since(container.status.serves_since()) < AFTER_START
+        })
     }
 
     /// Keeps the problem of a service whose clients have given up, unless it has a newer container that may work.
@@ -206,9 +217,13 @@ fn failures(surveyed: &Surveyed) -> u64 {
 }
 
 /// Makes problems of a service's findings, the most severe first.
-fn add_findings(own: &MeasuredService<'_>, problems: &mut Vec<Problem>) {
+fn add_findings(own: &MeasuredService<'_>, has_recent_start: bool, problems: &mut Vec<Problem>) {
     // The records of its containers show a crash loop sooner.
     let mut findings = Vec::from_iter(own.surveyed.findings.iter().filter(|own| own.kind() != FindingKind::CrashLoop));
+    if has_recent_start {
+        // A health check asks `localhost`, and is refused until the application listens.
+        findings.retain(|finding| !(finding.kind() == FindingKind::ConnectFailures && finding.subject == LOCALHOST));
+    }
     findings.sort_by_key(|finding| Reverse(finding.severity()));
 
     for finding in findings {
@@ -273,6 +288,34 @@ mod tests {
         Measured { state: &state, scope: &Everything, survey: &survey, now, leads_for: UNRESOLVED }
             .complete(&mut problems);
         problems.remove(0).incident
+    }
+
+    #[test]
+    fn refused_connections_to_localhost_are_a_problem_only_after_a_start() {
+        let (mut state, web) = (founded(), service("web", "web", 1));
+        let created = Change::CreateContainer(Box::new(container("web-1", &web, 1, 0)));
+        apply(&mut state, [Change::RaiseSchema(SCHEMA), put(web), created]);
+        let problems_at = |second: u64, peer: &str| {
+            let finding = v1::Finding {
+                kind: FindingKind::ConnectFailures.into(),
+                subject: peer.to_owned(),
+                severity: Severity::Warning.into(),
+                ..Default::default()
+            };
+            let surveyed = Surveyed {
+                fault: None,
+                is_at_ingress: false,
+                findings: vec![finding],
+                last_requests: LastRequests::Unknown,
+                is_silent: false,
+            };
+            let survey = Survey { explanations: [].into(), services: [("web".to_owned(), surveyed)].into() };
+            let (now, mut problems) = (Timestamp(second * 1000), Vec::new());
+            Measured { state: &state, scope: &Everything, survey: &survey, now, leads_for: UNRESOLVED }
+                .complete(&mut problems);
+            problems.len()
+        };
+        assert_eq!([problems_at(30, LOCALHOST), problems_at(300, LOCALHOST), problems_at(30, "db")], [0, 1, 1]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::{
 pub(crate) type IsIsolated<'a> = &'a dyn Fn(&str, &str) -> bool;
 
 /// The peer of connections within a container.
-pub(crate) const LOCALHOST: &str = "localhost";
+pub const LOCALHOST: &str = "localhost";
 
 /// Failed or delayed connects and queries: several, and one in a hundred. A busy network loses a packet now and then.
 const OPERATIONS: Threshold = Threshold { share: 0.01, ..Threshold::SEVERAL };
