@@ -42,6 +42,16 @@ export function whyNotToRestore(target: ServiceRevision, revisions: readonly Ser
   return next?.deployment?.restoresRevision ? `Revision ${target.number} was rolled back.` : undefined;
 }
 
+/**
+ * Returns the revision that a rollback offers: the manager's choice. It has none if only undone revisions differ from the
+ * current one. The last of those is offered then, so that the dialog says what is wrong with it.
+ */
+export function offeredRevision(revisions: readonly ServiceRevision[], chosen: bigint): ServiceRevision | undefined {
+  const ofManager = revisions.find(({ number }) => number === chosen);
+  const undone = revisions.slice(0, -1).filter((revision) => whyNotToRestore(revision, revisions) !== undefined);
+  return ofManager ?? undone.at(-1);
+}
+
 /** Performs an action, and returns the manager's warnings. */
 export async function perform(
   client: Client<typeof Deployments>,

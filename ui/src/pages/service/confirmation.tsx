@@ -11,7 +11,7 @@ import { Loaded } from "../../components/states";
 import { count } from "../../format";
 import { useQuery, type Query } from "../../live";
 import { nameOf } from "../../names";
-import { isStale, perform, whyNotToRestore, type Action } from "./actions";
+import { isStale, offeredRevision, perform, whyNotToRestore, type Action } from "./actions";
 import { Judgement } from "./deployment";
 import { stages } from "./summary";
 
@@ -41,7 +41,7 @@ function usePrepared(action: Action, service: Service): Query<Prepared> {
   }
   if (action.kind !== "rollback") return { data: { action } };
   if (!data) return { error };
-  const to = action.to ?? data.revisions.find(({ number }) => number === data.rollbackRevision);
+  const to = action.to ?? offeredRevision(data.revisions, data.rollbackRevision);
   return { data: { action: { kind: "rollback", to }, caution: to && whyNotToRestore(to, data.revisions) } };
 }
 
