@@ -116,15 +116,21 @@ pub(crate) async fn planned(client: &ClientArguments, plan: &v1::Plan, wait: Wai
     let mut services = fetch(client, objects.map(|object| object.id.as_str())).await?;
     // The change that is waited for is the plan, even if it has left a service as it was.
     services.iter_mut().for_each(|service| service.updated_at = plan.planned_at);
-    ready(client, services.clone(), wait).await?;
-
     let ingresses = applied.filter(|object| object.kind() == ObjectKind::Ingress);
-    let ingresses = Vec::from_iter(ingresses.map(|object| object.id.clone()));
-    retry_while_unavailable(Some(Instant::now() + wait.timeout.value), async || {
-        listening::check(client, &services, &ingresses).await
-    })
-    .await?;
-    certificates::issued(client, &ingresses, wait).await
+    serving(client, services, &Vec::from_iter(ingresses.map(|object| object.id.clone())), wait).await
+}
+
+/// Waits until services are ready, and until visitors can reach them, also through the ingresses with these ids.
+pub(crate) async fn serving(
+    client: &ClientArguments,
+    services: Vec<v1::Service>,
+    ingresses: &[String],
+    wait: WaitArguments,
+) -> Result<(), Error> {
+    ready(client, services.clone(), wait).await?;
+    let deadline = Some(Instant::now() + wait.timeout.value);
+    retry_while_unavailable(deadline, async || listening::check(client, &services, ingresses).await).await?;
+    certificates::issued(client, ingresses, wait).await
 }
 
 /// Returns the services and jobs with these ids.

@@ -156,9 +156,8 @@ async fn wait_for_stack(client: &ClientArguments, wait: WaitArguments) -> Result
     }
     let mut services = service::list(client).await?;
     services.extend(waiting::fetch(client, job::list(client).await?.iter().map(|job| job.id.as_str())).await?);
-    waiting::ready(client, services, wait).await?;
     let ingresses = Vec::from_iter(ingress::list(client).await?.into_iter().map(|ingress| ingress.id));
-    waiting::certificates::issued(client, &ingresses, wait).await
+    waiting::serving(client, services, &ingresses, wait).await
 }
 
 /// Returns the stack, if the options name it.
