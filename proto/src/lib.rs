@@ -8,6 +8,7 @@ pub mod fields;
 mod following;
 pub mod legacy;
 mod objects;
+mod overlay;
 pub mod pages;
 pub mod redaction;
 

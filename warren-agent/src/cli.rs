@@ -212,7 +212,7 @@ pub struct NodeArguments {
     pub advertise_addr: Option<IpAddr>,
     /// Overlay of a cluster that `warren up` creates, and of one from before 0.4.0 until `warren cluster update` sets it.
     #[arg(long, env = "WARREN_OVERLAY", value_enum)]
-    pub overlay: Option<network::OverlayKind>,
+    pub overlay: Option<warren_spec::Overlay>,
     /// Endpoints that containers may connect to, comma-separated: managers (the managers' API), metrics (of managers
     /// and agents), metadata (the cloud's metadata service), or the word `nothing`.
     #[arg(

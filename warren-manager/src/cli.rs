@@ -208,7 +208,7 @@ impl ManagerArguments {
             registries: self.registries.options(),
             acme: control.acme(),
             blobs: BlobOptions::default(),
-            overlay: crate::state::Overlay::default(),
+            overlay: warren_spec::Overlay::default(),
             networks: Networks {
                 containers: control.container_network,
                 services: control.service_network,

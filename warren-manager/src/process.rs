@@ -97,7 +97,7 @@ pub struct Options {
     /// The ACME server for the certificates of ingresses.
     pub acme: acme::Options,
     /// Overlay of a cluster that `bootstrap` creates.
-    pub overlay: crate::state::Overlay,
+    pub overlay: warren_spec::Overlay,
     /// Networks of a new cluster.
     pub networks: Networks,
     /// How metrics are served and exported.

@@ -13,8 +13,9 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use warren_agent::{
     directory::{Addressing, Directory},
-    network::{Network, Options, OverlayKind},
+    network::{Network, Options},
 };
+use warren_spec::Overlay;
 use warren_tests::{World, run};
 
 use crate::{
@@ -65,7 +66,7 @@ fn measure() -> Report {
         run_dir: world.path("netns"),
         data_dir: world.path("network"),
         address: None,
-        overlay: Some(OverlayKind::Vxlan),
+        overlay: Some(Overlay::Vxlan),
         domain: "warren".to_owned(),
         reach: Vec::new(),
         metrics_port: 9465,

@@ -256,7 +256,7 @@ impl Network {
     pub(super) async fn wire(&self, name: &str, path: &Path, addresses: &[IpAddr]) -> Result<(), Error> {
         let opened = fs::File::open(path);
         let namespace = opened.map_err(|source| Error::Io { action: format!("opening {}", path.display()), source })?;
-        let usual = DEFAULT_MTU - self.overlay_kind().overhead();
+        let usual = DEFAULT_MTU - crate::overlay::overhead(self.overlay_kind());
         let mtu = Some(self.changing().mtu).filter(|mtu| *mtu != 0).unwrap_or(usual);
         let container_mac = container_mac(addresses);
         let netlink = &self.0.netlink;

@@ -204,7 +204,10 @@ impl FirewallWatch {
     }
 
     fn overlay_link(&self) -> String {
-        self.network.overlay_kind().link(&self.network.0.directory.addressing().unwrap_or_default().node_id)
+        crate::overlay::link_name(
+            self.network.overlay_kind(),
+            &self.network.0.directory.addressing().unwrap_or_default().node_id,
+        )
     }
 
     /// Returns the ports at which clients should reach this node.

@@ -6,10 +6,10 @@
 //! no bridge, no ARP, and no forwarding state outside the kernel: the services and nodes of the directory are
 //! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time.
 //!
-//! `reconcile` keeps the kernel in line with the [`directory`]. `peer` finds the ways around NAT (ADR 86), `ping` finds silent
-//! peers (ADR 29), `firewall` lives
-//! beside other firewalls (ADR 55), `isolation` keeps stacks apart (ADR 38), `waking` holds the clients of sleeping
-//! services (ADR 71), and `shortcut` lets busy connections skip rules that they have just passed (ADR 70).
+//! `reconcile` keeps the kernel in line with the [`directory`]. `peer` finds the ways around NAT (ADR 86), `ping` finds
+//! silent peers (ADR 29), `firewall` lives beside other firewalls (ADR 55), `isolation` keeps stacks apart (ADR 38),
+//! `waking` holds the clients of sleeping services (ADR 71), and `shortcut` lets busy connections skip rules that they
+//! have just passed (ADR 70).
 
 mod answers;
 mod attach;
@@ -75,10 +75,11 @@ use crate::directory::{Directory, Tables};
 pub use files::{EtcFiles, EtcMount};
 use isolation::LocalServices;
 use netlink::Netlink;
-use overlay::{Overlay, VXLAN_LINK, VXLAN_OVERHEAD};
+use overlay::OverlayLink;
 use pool::Pool;
 use ruleset::Conflict;
 use transit::UnroutedLinks;
+use warren_spec::Overlay;
 
 /// Address of every node's DNS resolver and of containers' default IPv4 gateway. It is the same on all nodes, so that
 /// every container has the same configuration.
@@ -157,7 +158,7 @@ pub struct Options {
     /// Address at which other nodes reach this one; detected if `None`.
     pub address: Option<IpAddr>,
     /// Overlay for as long as the cluster has none of its own; VXLAN if `None`.
-    pub overlay: Option<OverlayKind>,
+    pub overlay: Option<Overlay>,
     /// DNS domain of service names.
     pub domain: String,
     /// Endpoints of the cluster and its machines to which containers may connect.
@@ -172,11 +173,11 @@ pub struct Options {
 
 impl Options {
     /// Returns the overlay that the node uses by these tables.
-    fn overlay_by(&self, tables: &Tables) -> OverlayKind {
+    fn overlay_by(&self, tables: &Tables) -> Overlay {
         match tables.own_entry() {
-            Some(own) => OverlayKind::from_proto(own.overlay()).or(self.overlay).unwrap_or(OverlayKind::Vxlan),
+            Some(own) => own.overlay().chosen().or(self.overlay).unwrap_or(Overlay::Vxlan),
             // It has no peers yet, and containers get the MTU that fits both.
-            None => OverlayKind::Wireguard,
+            None => Overlay::WireGuard,
         }
     }
 
@@ -201,47 +202,6 @@ pub enum Reach {
     Nothing,
 }
 
-/// Type of the overlay network between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum OverlayKind {
-    /// VXLAN, unencrypted.
-    Vxlan,
-    /// WireGuard, encrypted; in userspace if the kernel does not support it.
-    Wireguard,
-}
-
-impl OverlayKind {
-    fn from_proto(overlay: v1::Overlay) -> Option<Self> {
-        match overlay {
-            v1::Overlay::Unspecified => None,
-            v1::Overlay::Wireguard => Some(Self::Wireguard),
-            v1::Overlay::Vxlan => Some(Self::Vxlan),
-        }
-    }
-
-    fn port(self) -> u16 {
-        match self {
-            Self::Vxlan => warren_spec::VXLAN_PORT,
-            Self::Wireguard => wireguard::PORT,
-        }
-    }
-
-    /// Returns the name of the overlay's link on a node.
-    fn link(self, node_id: &str) -> String {
-        match self {
-            Self::Vxlan => VXLAN_LINK.to_owned(),
-            Self::Wireguard => wireguard::link_name(node_id),
-        }
-    }
-
-    fn overhead(self) -> u32 {
-        match self {
-            Self::Vxlan => VXLAN_OVERHEAD,
-            Self::Wireguard => wireguard::OVERHEAD,
-        }
-    }
-}
-
 #[derive(Debug, Default)]
 struct NetworkState {
     /// The node's subnets, from which `pool` allocates addresses.
@@ -253,7 +213,7 @@ struct NetworkState {
     services: LocalServices,
     /// Ids of containers whose links and routes are complete.
     connected: BTreeSet<String>,
-    overlay: Option<Overlay>,
+    overlay: Option<OverlayLink>,
     mtu: u32,
     /// The program that answers for service names on containers' links.
     answers: Option<Arc<Answers>>,
@@ -394,7 +354,7 @@ impl Network {
         self.0.v6.load(Ordering::Relaxed)
     }
 
-    fn overlay_kind(&self) -> OverlayKind {
+    fn overlay_kind(&self) -> Overlay {
         self.0.options.overlay_by(&self.0.directory.tables().borrow())
     }
 
@@ -534,10 +494,10 @@ impl Network {
 }
 
 /// Returns the MTU for traffic between containers of different nodes, in bytes.
-async fn overlay_mtu(netlink: &Netlink, address: Option<IpAddr>, overlay: OverlayKind) -> Result<u32, Error> {
-    let Some(address) = address else { return Ok(DEFAULT_MTU - overlay.overhead()) };
+async fn overlay_mtu(netlink: &Netlink, address: Option<IpAddr>, overlay: Overlay) -> Result<u32, Error> {
+    let Some(address) = address else { return Ok(DEFAULT_MTU - overlay::overhead(overlay)) };
     let link = netlink.link_with(address).await?;
     let links = netlink.links().await?;
     let mtu = links.iter().find(|(index, ..)| Some(*index) == link).map(|(_, _, mtu)| *mtu);
-    Ok(mtu.unwrap_or(DEFAULT_MTU).min(u32::from(u16::MAX)).saturating_sub(overlay.overhead()))
+    Ok(mtu.unwrap_or(DEFAULT_MTU).min(u32::from(u16::MAX)).saturating_sub(overlay::overhead(overlay)))
 }

@@ -6,10 +6,33 @@ use std::{collections::HashSet, net::IpAddr, ops::Range};
 
 use ipnet::IpNet;
 use rtnetlink::LinkVxlan;
+use warren_spec::Overlay;
 
 pub(super) use choice::WantedOverlay;
 
-use super::{Error, netlink::Netlink, peer::Peer, pool::node_address, wireguard::WireGuard};
+use super::{
+    Error,
+    netlink::Netlink,
+    peer::Peer,
+    pool::node_address,
+    wireguard::{self, WireGuard},
+};
+
+/// Returns the name of an overlay's link on a node.
+pub(super) fn link_name(overlay: Overlay, node_id: &str) -> String {
+    match overlay {
+        Overlay::Vxlan => VXLAN_LINK.to_owned(),
+        Overlay::WireGuard => wireguard::link_name(node_id),
+    }
+}
+
+/// Returns the bytes that an overlay adds to a packet.
+pub(super) fn overhead(overlay: Overlay) -> u32 {
+    match overlay {
+        Overlay::Vxlan => VXLAN_OVERHEAD,
+        Overlay::WireGuard => wireguard::OVERHEAD,
+    }
+}
 
 /// An overlay implementation.
 #[derive(Debug)]
@@ -20,12 +43,12 @@ pub(super) enum OverlayBackend {
 
 /// The overlay of this node with its configured peers.
 #[derive(Debug)]
-pub(super) struct Overlay {
+pub(super) struct OverlayLink {
     backend: OverlayBackend,
     peers: Vec<Peer>,
 }
 
-impl Overlay {
+impl OverlayLink {
     /// Creates an overlay without peers.
     pub(super) fn new(backend: OverlayBackend) -> Self {
         Self { backend, peers: Vec::new() }
@@ -114,7 +137,7 @@ pub(super) const VXLAN_ID: u32 = 0x57_41;
 /// Name of the VXLAN link.
 pub(super) const VXLAN_LINK: &str = "warren-vxlan";
 /// Bytes that VXLAN adds to a packet: outer IPv6, UDP, VXLAN and inner Ethernet headers.
-pub(super) const VXLAN_OVERHEAD: u32 = 70;
+const VXLAN_OVERHEAD: u32 = 70;
 
 /// VXLAN tunnels between nodes, without learning or flooding: forwarding entries come from the manager's tables.
 #[derive(Debug)]
@@ -148,7 +171,7 @@ impl Vxlan {
             }
             netlink.remove_link(VXLAN_LINK).await?;
         }
-        let link = LinkVxlan::new(VXLAN_LINK, VXLAN_ID).port(warren_spec::VXLAN_PORT).learning(false);
+        let link = LinkVxlan::new(VXLAN_LINK, VXLAN_ID).port(Overlay::Vxlan.port()).learning(false);
         let link = link.port_range(VXLAN_SOURCE_PORTS.start, VXLAN_SOURCE_PORTS.end);
         let link = match local {
             IpAddr::V4(v4) => link.local(v4),

@@ -13,9 +13,10 @@ use std::{
 
 use ipnet::IpNet;
 use warren_proto::v1::NodeEntry;
+use warren_spec::Overlay;
 use warren_telemetry::is_private;
 
-use crate::{OverlayKind, directory::Tables};
+use crate::directory::Tables;
 
 /// Another node, with which this one exchanges packets directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,12 +39,12 @@ enum Way<'a> {
 }
 
 /// Returns this node's peers in an overlay. It does not choose an `unreached` node as a relay while there is another.
-pub(super) fn peers(tables: &Tables, overlay: OverlayKind, unreached: &BTreeSet<String>) -> Vec<Peer> {
+pub(super) fn peers(tables: &Tables, overlay: Overlay, unreached: &BTreeSet<String>) -> Vec<Peer> {
     let Some(own) = tables.own_entry() else { return Vec::new() };
     let others = Vec::from_iter(tables.nodes.values().filter(|node| node.id != own.id));
     match overlay {
-        OverlayKind::Vxlan => over_vxlan(own, &others),
-        OverlayKind::Wireguard => over_wireguard(tables, own, &others, unreached),
+        Overlay::Vxlan => over_vxlan(own, &others),
+        Overlay::WireGuard => over_wireguard(tables, own, &others, unreached),
     }
 }
 

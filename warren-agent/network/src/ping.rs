@@ -15,7 +15,7 @@ use tokio::{net::TcpStream, task::JoinSet};
 use warren_proto::v1;
 
 use super::{
-    Network,
+    Network, overlay,
     paths::{Breakage, Echoes, Paths},
     silence::{Detector, ROUND},
 };
@@ -54,7 +54,7 @@ pub(super) async fn watch(network: Network) {
             let _ = tables.changed().await;
             continue;
         };
-        let link = network.overlay_kind().link(&addressing.node_id);
+        let link = overlay::link_name(network.overlay_kind(), &addressing.node_id);
         loop {
             let due = detector.next_round();
             let pinged = pinger.ping(&link, due.clone());
@@ -91,7 +91,7 @@ async fn knock(peer: Ipv4Addr, port: u16) -> Option<Ipv4Addr> {
 
 impl Network {
     fn report_paths(&self, paths: &Paths, detector: &Detector) {
-        let overhead = self.overlay_kind().overhead();
+        let overhead = overlay::overhead(self.overlay_kind());
         let mut changing = self.changing();
         let broken = paths.broken().filter_map(|(peer, breakage)| {
             let lost_size = match breakage {

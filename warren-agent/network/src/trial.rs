@@ -13,8 +13,9 @@ use tokio::{
     time::{Instant, interval, sleep_until},
 };
 use warren_proto::v1;
+use warren_spec::Overlay;
 
-use crate::{Network, OverlayKind, host, peer, peer::Peer};
+use crate::{Network, host, peer, peer::Peer};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,7 +26,7 @@ impl Network {
     /// Tries an overlay's port with the other nodes.
     pub async fn try_overlay(&self, request: &v1::OverlayTrialRequest) -> v1::OverlayTrial {
         let mut trial = v1::OverlayTrial { wireguard_public_key: self.public_key(), ..Default::default() };
-        let Some(overlay) = OverlayKind::from_proto(request.overlay()) else {
+        let Some(overlay) = request.overlay().chosen() else {
             return v1::OverlayTrial { error: "does not know this overlay".to_owned(), ..trial };
         };
         let tables = self.0.directory.tables().borrow().clone();
@@ -43,12 +44,12 @@ impl Network {
 }
 
 /// Returns the ids of the peers that were not heard.
-async fn exchange(overlay: OverlayKind, token: &str, own_id: &str, peers: &[Peer]) -> io::Result<Vec<String>> {
+async fn exchange(overlay: Overlay, token: &str, own_id: &str, peers: &[Peer]) -> io::Result<Vec<String>> {
     let any: IpAddr = if host::has_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let listener = UdpSocket::bind((any, overlay.port())).await?;
     // VXLAN sends from other ports, so no firewall lets its packets in as replies.
     let other_port = UdpSocket::bind((any, 0)).await?;
-    let sender = if overlay == OverlayKind::Vxlan { &other_port } else { &listener };
+    let sender = if overlay == Overlay::Vxlan { &other_port } else { &listener };
 
     let listed = |peer: &Peer| peer.address.map(|address| SocketAddr::new(address, overlay.port()));
     let mut endpoints: BTreeMap<&str, _> = peers.iter().map(|peer| (peer.node_id.as_str(), listed(peer))).collect();
@@ -70,10 +71,10 @@ async fn exchange(overlay: OverlayKind, token: &str, own_id: &str, peers: &[Peer
                 let Some(id) = datagram.strip_prefix(token) else { continue };
                 let Some(endpoint) = endpoints.get_mut(id) else { continue };
                 match overlay {
-                    OverlayKind::Wireguard => *endpoint = Some(source),
+                    Overlay::WireGuard => *endpoint = Some(source),
                     // Nodes drop VXLAN from other addresses than the listed ones, as from NAT.
-                    OverlayKind::Vxlan if endpoint.map(|at| at.ip()) != Some(source.ip().to_canonical()) => continue,
-                    OverlayKind::Vxlan => {}
+                    Overlay::Vxlan if endpoint.map(|at| at.ip()) != Some(source.ip().to_canonical()) => continue,
+                    Overlay::Vxlan => {}
                 }
                 if unheard.remove(id) && unheard.is_empty() {
                     end = Instant::now() + LINGER;

@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use super::{Error, netlink::Netlink, peer::Peer};
 
-pub(super) const PORT: u16 = warren_spec::WIREGUARD_PORT;
+const PORT: u16 = warren_spec::Overlay::WireGuard.port();
 /// Bytes that WireGuard adds to a packet: outer IPv6 and UDP headers, its own header, and the authentication tag.
 pub(super) const OVERHEAD: u32 = 80;
 /// Seconds between packets to an idle peer, also while the agent is away. NAT forgets a mapping after as little as 30 s.
@@ -183,7 +183,8 @@ impl WireGuard {
         netlink.remove_link(&name).await
     }
 
-    /// Creates the link. An existing one keeps its peers: it knows their sessions, and where NAT has put them. `own` are the source addresses of the node's own traffic.
+    /// Creates the link. An existing one keeps its peers: it knows their sessions, and where NAT has put them.
+    /// `own` are the source addresses of the node's own traffic.
     pub(super) async fn create(
         netlink: &Netlink,
         node_id: &str,

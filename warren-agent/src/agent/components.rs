@@ -185,7 +185,7 @@ impl Components {
         conditions: Conditions,
     ) -> Result<session::Options, Error> {
         let execs = Execs::start(self.containerd.clone(), self.consoles.clone(), options.data_dir.join("exec"));
-        let is_wireguard_set = options.network.overlay == Some(crate::network::OverlayKind::Wireguard);
+        let is_wireguard_set = options.network.overlay == Some(warren_spec::Overlay::WireGuard);
         let chosen_key = is_wireguard_set.then(|| self.network.public_key());
         Ok(session::Options {
             managers: self.managers.clone(),

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use warren_durable::Damage;
 use warren_manifest::parse;
 use warren_proto::v1;
+use warren_spec::Overlay;
 
 use crate::{
     client::{ClientArguments, all_pages},
@@ -94,30 +95,6 @@ pub(crate) enum Command {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Overlay {
-    /// Encrypted, and passes NAT; on UDP port 51820.
-    Wireguard,
-    /// Faster, but not encrypted: only for a network that you trust; on UDP port 4789.
-    Vxlan,
-}
-
-impl Overlay {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Wireguard => "wireguard",
-            Self::Vxlan => "vxlan",
-        }
-    }
-
-    pub(crate) fn to_proto(self) -> v1::Overlay {
-        match self {
-            Self::Wireguard => v1::Overlay::Wireguard,
-            Self::Vxlan => v1::Overlay::Vxlan,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
     /// Require the unlock key.
     On,
@@ -186,9 +163,9 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Machine(command) => machine::run(command, client).await,
         Command::Info { format } => info(client, format.format).await,
         Command::Update { overlay } => {
-            let request = v1::UpdateClusterRequest { overlay: overlay.to_proto().into() };
+            let request = v1::UpdateClusterRequest { overlay: v1::Overlay::from(overlay).into() };
             client.cluster().await?.update_cluster(request).await?;
-            say!("the overlay is {}", overlay.name());
+            say!("the overlay is {overlay}");
             Ok(())
         }
         Command::Health { format } => health(client, format.format).await,
@@ -239,11 +216,7 @@ async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
         return Ok(());
     }
     let leader = if info.leader_id == 0 { "none is known".to_owned() } else { format!("manager {}", info.leader_id) };
-    let overlay = match info.overlay() {
-        v1::Overlay::Wireguard => Overlay::Wireguard.name(),
-        v1::Overlay::Vxlan => Overlay::Vxlan.name(),
-        v1::Overlay::Unspecified => "as set on each agent",
-    };
+    let overlay = info.overlay().chosen().map_or("as set on each agent".to_owned(), |overlay| overlay.to_string());
     output::fields(&[
         ("cluster", info.cluster_id.clone()),
         ("answered by", format!("manager {}", info.manager_id)),
@@ -252,7 +225,7 @@ async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
         ("log entries applied", format!("{} of {}", info.applied_index, info.last_log_index)),
         ("schema", info.schema.to_string()),
         ("autolock", if info.locked { "on" } else { "off" }.to_owned()),
-        ("overlay", overlay.to_owned()),
+        ("overlay", overlay),
     ]);
     if let Some(rotation) = &info.rotation {
         let phase = match rotation.phase() {

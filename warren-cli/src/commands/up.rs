@@ -8,12 +8,8 @@ use tokio_util::sync::CancellationToken;
 use warren_agent::{
     agent,
     cli::{AgentArguments, NodeArguments, cancelled_by_signals},
-    network::OverlayKind,
 };
-use warren_manager::{
-    cli::{ControlArguments, ManagerArguments},
-    state::Overlay,
-};
+use warren_manager::cli::{ControlArguments, ManagerArguments};
 use warren_telemetry::cli::TelemetryArguments;
 
 use crate::error::{Error, NodeError};
@@ -100,10 +96,8 @@ async fn run_both(manager: &ManagerArguments, agent: &AgentArguments) -> Result<
     // The agent stops first, so that its session has ended when the manager stops.
     let manager_shutdown = CancellationToken::new();
     let (started, manager_started) = oneshot::channel();
-    let mut manager_options = manager.options();
-    if agent.node.overlay == Some(OverlayKind::Vxlan) {
-        manager_options.overlay = Overlay::Vxlan;
-    }
+    let manager_options =
+        warren_manager::Options { overlay: agent.node.overlay.unwrap_or_default(), ..manager.options() };
     let manager_runs = warren_manager::run(manager_options, manager_shutdown.clone(), || {
         // Fails only if the agent's future was dropped.
         let _ = started.send(());

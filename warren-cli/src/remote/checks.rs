@@ -5,7 +5,7 @@ mod tests;
 
 use ipnet::Ipv4Net;
 use warren_proto::v1;
-use warren_spec::{VXLAN_PORT, WIREGUARD_PORT};
+use warren_spec::Overlay;
 
 use super::survey::Survey;
 use crate::output::size::bytes;
@@ -106,7 +106,7 @@ impl Findings {
             needed.push((agent.port("metrics-addr", 9465), "tcp", "the agent's metrics"));
             // The first machine has no overlay link yet.
             if let Some((info, _)) = expected.cluster {
-                let port = if info.overlay() == v1::Overlay::Wireguard { WIREGUARD_PORT } else { VXLAN_PORT };
+                let port = info.overlay().chosen().unwrap_or(Overlay::Vxlan).port();
                 needed.push((port, "udp", "the overlay"));
             }
             for port in [80, 443].into_iter().filter(|port| tcp_ports.contains(port)) {

@@ -18,7 +18,7 @@ use std::{
 use imbl::OrdMap;
 use tokio::sync::watch;
 use warren_proto::v1;
-use warren_spec::Stack;
+use warren_spec::{Overlay, Stack};
 use warren_watchdog::vital;
 
 use self::{refusal::refusal, split::Split};
@@ -27,8 +27,7 @@ use crate::{
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::{ipv6_for_ports, text},
     state::{
-        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, Overlay, SCHEMA_20, SCHEMA_21,
-        Service, State,
+        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_20, SCHEMA_21, Service, State,
     },
     store::Store,
 };
@@ -515,7 +514,7 @@ fn node_entry(state: &State, node: &Node) -> v1::NodeEntry {
         },
         supports_stacks: node.supports_stacks,
         passes_nat: state.schema() >= SCHEMA_21 && node.agent_schema.is_some_and(|schema| schema.get() >= SCHEMA_21),
-        overlay: state.overlay().map(Overlay::to_proto).unwrap_or_default().into(),
+        overlay: state.overlay().map(v1::Overlay::from).unwrap_or_default().into(),
         public_address: node.description.public_address.map(|address| address.to_string()).unwrap_or_default(),
     }
 }

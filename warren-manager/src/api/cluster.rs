@@ -22,7 +22,7 @@ use crate::{
     data::backup,
     ids::{NodeId, OperatorId},
     messages::convert,
-    state::{Change, JoinToken, Overlay, RotationPhase, State, TokenRole},
+    state::{Change, JoinToken, RotationPhase, State, TokenRole},
     store, telemetry,
 };
 
@@ -132,7 +132,7 @@ impl cluster_server::Cluster for ClusterApi {
             version: build::LONG_VERSION.to_owned(),
             locked: state.cluster().is_some_and(|cluster| cluster.lock.is_some()),
             rotation: rotation(&state),
-            overlay: state.overlay().map(Overlay::to_proto).unwrap_or_default().into(),
+            overlay: state.overlay().map(v1::Overlay::from).unwrap_or_default().into(),
             schema: state.schema(),
             networks: state.cluster().iter().flat_map(|it| it.network.prefixes()).map(|it| it.to_string()).collect(),
         }))
@@ -255,7 +255,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<v1::UpdateClusterRequest>,
     ) -> Result<Response<v1::UpdateClusterResponse>, Status> {
-        if let Some(overlay) = Overlay::from_proto(request.get_ref().overlay()) {
+        if let Some(overlay) = request.get_ref().overlay().chosen() {
             overlay::switch(&self.0, overlay).await?;
         }
         Ok(Response::new(v1::UpdateClusterResponse {}))

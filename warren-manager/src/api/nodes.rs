@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, nodes_server};
+use warren_spec::Overlay;
 use warren_telemetry::is_private;
 
 use super::{Context, Error, pages::page};
@@ -18,7 +19,7 @@ use crate::{
         convert,
         validate::{self, Invalid},
     },
-    state::{Availability, Change, Constraint, Node, NodeAttribute, Overlay, SCHEMA_21, State},
+    state::{Availability, Change, Constraint, Node, NodeAttribute, SCHEMA_21, State},
 };
 
 #[derive(Clone, Debug)]

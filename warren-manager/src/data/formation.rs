@@ -10,12 +10,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 use warren_pki::{Authority, Credentials, Identity, Request, Role, Secret, Token};
 use warren_proto::v1;
+use warren_spec::Overlay;
 
 use crate::{
     clock::System,
     data::data_dir::{self, IDENTITY},
     ids::NodeId,
-    state::{Overlay, SealedAuthority, TokenRole},
+    state::{SealedAuthority, TokenRole},
     trust::{
         founding::{self, CERTIFICATE_LIFETIME, Networks},
         vault::{self, Vault},

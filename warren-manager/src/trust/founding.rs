@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
+use warren_spec::Overlay;
 
 use std::net::IpAddr;
 
-use crate::state::{ClusterNetwork, InvalidNetwork, Overlay, SealedAuthority, State, TokenRole};
+use crate::state::{ClusterNetwork, InvalidNetwork, SealedAuthority, State, TokenRole};
 
 /// How long certificates are valid.
 pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);

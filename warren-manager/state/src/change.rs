@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use warren_spec::Stack;
+use warren_spec::{Overlay, Stack};
 
 use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
-    Operator, Overlay, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, SCHEMA_21, ScalingStep,
-    Sealed, SealedAuthority, Secret, Service, SessionChange, StackChange, Status, TRACES, TlsCertificate, TokenRole,
+    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, SCHEMA_20, SCHEMA_21, ScalingStep, Sealed,
+    SealedAuthority, Secret, Service, SessionChange, StackChange, Status, TRACES, TlsCertificate, TokenRole,
     TransferStep, Volume, schema_of,
 };
 use crate::{

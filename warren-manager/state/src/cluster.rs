@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use warren_proto::v1;
+use warren_spec::Overlay;
 
 use super::{ClusterNetwork, Rejection, SCHEMA_17, SCHEMA_21, Schema, State, Table, events::EventDraft};
 use crate::clock::Timestamp;
@@ -28,46 +28,6 @@ pub struct Cluster {
     /// `None` in a cluster from before schema 21 until one is chosen: each agent then uses its own setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Overlay>,
-}
-
-/// What carries containers' traffic between nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Overlay {
-    /// Encrypted and authenticated.
-    #[default]
-    WireGuard,
-    /// Neither.
-    Vxlan,
-}
-
-impl Overlay {
-    /// Returns its UDP port.
-    #[must_use]
-    pub fn port(self) -> u16 {
-        match self {
-            Self::WireGuard => warren_spec::WIREGUARD_PORT,
-            Self::Vxlan => warren_spec::VXLAN_PORT,
-        }
-    }
-
-    /// Converts the API's value; `None` if that is not set.
-    #[must_use]
-    pub fn from_proto(overlay: v1::Overlay) -> Option<Self> {
-        match overlay {
-            v1::Overlay::Unspecified => None,
-            v1::Overlay::Wireguard => Some(Self::WireGuard),
-            v1::Overlay::Vxlan => Some(Self::Vxlan),
-        }
-    }
-
-    /// Converts it for the API.
-    #[must_use]
-    pub fn to_proto(self) -> v1::Overlay {
-        match self {
-            Self::WireGuard => v1::Overlay::Wireguard,
-            Self::Vxlan => v1::Overlay::Vxlan,
-        }
-    }
 }
 
 impl Cluster {
@@ -193,11 +153,7 @@ impl State {
 
     pub(super) fn set_overlay(&mut self, overlay: Overlay) -> Result<EventDraft, Rejection> {
         self.change_cluster(|cluster| cluster.overlay = Some(overlay))?;
-        let name = match overlay {
-            Overlay::WireGuard => "wireguard",
-            Overlay::Vxlan => "vxlan",
-        };
-        Ok(EventDraft::new("cluster.updated", "", "", format!("the overlay is {name}")))
+        Ok(EventDraft::new("cluster.updated", "", "", format!("the overlay is {overlay}")))
     }
 
     pub(super) fn set_lock(&mut self, lock: Option<&Sealed>) -> Result<EventDraft, Rejection> {

@@ -73,7 +73,7 @@ pub use certificate_owner::CertificateOwner;
 pub use certificates::{Certification, TlsCertificate, is_in_wildcard};
 pub use change::Change;
 pub use clash::Clash;
-pub use cluster::{Cluster, Overlay, Rotation, RotationPhase, Sealed, SealedAuthority};
+pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
 use containers::SlotKey;
 pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};

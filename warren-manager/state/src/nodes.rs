@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU32, sync::Arc};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use warren_proto::{fields, v1};
-use warren_spec::Stack;
+use warren_spec::{Overlay, Stack};
 
 use super::{
-    Amounts, OLDEST_WRITTEN_SCHEMA, Overlay, Record, Rejection, SCHEMA_17, SCHEMA_18, SCHEMA_21, State, Table,
+    Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_18, SCHEMA_21, State, Table,
     events::EventDraft, secret_mounts_mut,
 };
 use crate::{clock::Timestamp, ids::NodeId};

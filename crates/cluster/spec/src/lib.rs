@@ -11,6 +11,7 @@ mod image;
 mod lease;
 mod name;
 mod one_off;
+mod overlay;
 mod path;
 mod policy;
 mod repository;
@@ -30,6 +31,7 @@ pub use image::{ImageName, InvalidImageName, Reference, is_digest};
 pub use lease::{LEASE, LEASES, lease};
 pub use name::{is_alias, is_network_name, short_id, slot};
 pub use one_off::{ONE_OFF_LABEL, metric_name};
+pub use overlay::Overlay;
 pub use path::{absolute, from_root, inside, normalize};
 pub use policy::{DEFAULT_CAPABILITIES, NotAllowed, Policy};
 pub use repository::repository_variables;
@@ -66,12 +68,6 @@ pub const MAX_OBJECTS: usize = 10_000;
 
 /// Maximum number of ports of a service.
 pub const MAX_PORTS: usize = 1024;
-
-/// The UDP port of the overlay between nodes: the one that IANA assigned to VXLAN.
-pub const VXLAN_PORT: u16 = 4789;
-
-/// The UDP port of the encrypted overlay: WireGuard's usual one.
-pub const WIREGUARD_PORT: u16 = 51820;
 
 /// How long clients wait for a container that is on its way.
 pub const CLIENT_WAIT: std::time::Duration = std::time::Duration::from_secs(60);

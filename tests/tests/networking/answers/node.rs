@@ -17,10 +17,11 @@ use warren_agent::{
     directory::{Addressing, Directory},
     dns::{self, Resolver},
     host::HostPaths,
-    network::{self, Attachment, Network, OverlayKind, RESOLVER},
+    network::{self, Attachment, Network, RESOLVER},
     probes::{self, Maps, Signals},
 };
 use warren_proto::v1;
+use warren_spec::Overlay;
 use warren_tests::{World, run, until};
 
 pub(super) const DOMAIN: &str = "Warren.example";
@@ -62,7 +63,7 @@ impl Node {
             run_dir: world.path("netns"),
             data_dir: world.path("network"),
             address: None,
-            overlay: Some(OverlayKind::Vxlan),
+            overlay: Some(Overlay::Vxlan),
             domain: DOMAIN.to_owned(),
             reach: Vec::new(),
             metrics_port: 0,

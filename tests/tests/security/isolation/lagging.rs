@@ -6,9 +6,10 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 use warren_agent::{
     directory::{Addressing, Directory},
-    network::{self, Attachment, Network, OverlayKind},
+    network::{self, Attachment, Network},
 };
 use warren_proto::v1;
+use warren_spec::Overlay;
 use warren_tests::{ExternalHost, World, run, until};
 
 use super::probe::{connect, echoes, inside, pings, reaches, tcp, udp, udp_socket, unlimit_icmp};
@@ -40,7 +41,7 @@ impl Node {
             run_dir: files.join(format!("netns-{at}")),
             data_dir: files.join(format!("network-{at}")),
             address: ADDRESSES[at].parse().ok(),
-            overlay: Some(OverlayKind::Vxlan),
+            overlay: Some(Overlay::Vxlan),
             domain: "warren".to_owned(),
             reach: Vec::new(),
             metrics_port: 9465,

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use warren_spec::Overlay;
+
 use super::{
     Blocked,
     foreign::{ForeignRules, Frontend, PortRule, Suspect},
     proof::{OpenPort, Proof},
 };
-use crate::{CONTAINER_LINKS, overlay::VXLAN_LINK, wireguard};
+use crate::{CONTAINER_LINKS, overlay::VXLAN_LINK};
 
 /// Number of closed ports that are named.
 const NAMED_PORTS: usize = 3;
@@ -30,7 +32,7 @@ pub(super) fn explain(proof: &Proof, ports: &BTreeSet<OpenPort>, foreign: &Forei
 }
 
 fn of_overlay(foreign: &ForeignRules, overlay: &str) -> Option<String> {
-    let number = if overlay == VXLAN_LINK { warren_spec::VXLAN_PORT } else { wireguard::PORT };
+    let number = if overlay == VXLAN_LINK { Overlay::Vxlan } else { Overlay::WireGuard }.port();
     let port = OpenPort { number, is_udp: true, is_forwarded: false };
     let suspect = foreign.suspects("input").into_iter().next()?;
     if foreign.rule_for(port) < Some(PortRule::Opens) {

@@ -3,14 +3,15 @@
 use std::net::IpAddr;
 
 use warren_agent_probes::{LinkKind, describe};
+use warren_spec::Overlay;
 
-use super::{Overlay, OverlayBackend, VXLAN_LINK, Vxlan};
-use crate::{Error, Network, OverlayKind, directory::Tables, host, overlay_mtu, peer, wireguard::WireGuard};
+use super::{OverlayBackend, OverlayLink, VXLAN_LINK, Vxlan};
+use crate::{Error, Network, directory::Tables, host, overlay_mtu, peer, wireguard::WireGuard};
 
 /// The overlay that a node should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WantedOverlay {
-    kind: OverlayKind,
+    kind: Overlay,
     /// The node's address outside the overlay.
     address: Option<IpAddr>,
     /// A single node has no link, and so no open port. `None` until the managers have listed the nodes.
@@ -45,10 +46,10 @@ impl Network {
         }
 
         // First, so that nothing is sent in clear because WireGuard cannot be set up.
-        if !has_other_nodes || kind != OverlayKind::Vxlan {
+        if !has_other_nodes || kind != Overlay::Vxlan {
             self.remove_vxlan().await?;
         }
-        if !has_other_nodes || kind != OverlayKind::Wireguard {
+        if !has_other_nodes || kind != Overlay::WireGuard {
             WireGuard::remove(netlink, node_id).await?;
         }
         let (true, Some(address)) = (has_other_nodes, address) else {
@@ -56,16 +57,16 @@ impl Network {
             return Ok(());
         };
         let backend = match kind {
-            OverlayKind::Wireguard => {
+            Overlay::WireGuard => {
                 OverlayBackend::WireGuard(WireGuard::create(netlink, node_id, &self.0.key, mtu, own).await?)
             }
-            OverlayKind::Vxlan => {
+            Overlay::Vxlan => {
                 let vxlan = Vxlan::create(netlink, address, mtu, own).await?;
                 self.replace_shortcut(vxlan.link, LinkKind::Overlay).await;
                 OverlayBackend::Vxlan(vxlan)
             }
         };
-        self.changing().overlay = Some(Overlay::new(backend));
+        self.changing().overlay = Some(OverlayLink::new(backend));
         Ok(())
     }
 
@@ -106,7 +107,7 @@ impl Network {
         unreached.extend(broken.into_iter().filter(|path| path.lost_size == 0).map(|path| path.node_id));
 
         let mut peers = peer::peers(tables, wanted.kind, &unreached);
-        if wanted.kind == OverlayKind::Vxlan {
+        if wanted.kind == Overlay::Vxlan {
             // A node with a key expects encryption.
             peers.retain(|peer| peer.public_key.is_empty());
         }

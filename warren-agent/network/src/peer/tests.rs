@@ -33,7 +33,7 @@ fn ways(tables: &Tables, unreached: &[&str]) -> Vec<String> {
         format!("{address}: {}", Vec::from_iter(nodes).join(" "))
     };
     let unreached = unreached.iter().map(ToString::to_string).collect();
-    peers(tables, OverlayKind::Wireguard, &unreached).into_iter().map(describe).collect()
+    peers(tables, Overlay::WireGuard, &unreached).into_iter().map(describe).collect()
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn refuse_marked(ip: &str) -> String {
 
 /// Other VXLAN networks may use the same port, so this also matches the VNI.
 fn into_overlay() -> String {
-    format!("udp dport {} @th,96,24 {VXLAN_ID}", warren_spec::VXLAN_PORT)
+    format!("udp dport {} @th,96,24 {VXLAN_ID}", warren_spec::Overlay::Vxlan.port())
 }
 
 /// The resolver's `end` is `s` for the source, or `d` for the destination.

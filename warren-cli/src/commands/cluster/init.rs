@@ -4,6 +4,7 @@ use std::{env, path::Path};
 
 use clap::Args;
 use warren_proto::v1;
+use warren_spec::Overlay;
 
 use crate::{
     client::{
@@ -35,8 +36,8 @@ pub(crate) struct Arguments {
     #[arg(long, default_value = "60s", value_parser = warren_manifest::parse::std_duration, value_name = "DURATION")]
     timeout: std::time::Duration,
     /// What carries containers' traffic between nodes.
-    #[arg(long, value_enum, default_value = "wireguard")]
-    overlay: super::Overlay,
+    #[arg(long, value_enum, default_value_t)]
+    overlay: Overlay,
     /// Install Warren on another machine, create the cluster there, and log in to it. The user must be root, or be allowed to use sudo.
     #[arg(long, value_name = "USER@HOST", required = !cfg!(feature = "node"), help_heading = "Another machine")]
     #[cfg_attr(feature = "node", arg(conflicts_with_all = ["data_dir", "hostname"]))]
@@ -95,7 +96,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if logged_in.is_none() {
         machine.report("creating the cluster");
         let milliseconds = format!("{}ms", timeout.as_millis());
-        machine.run(CREATE, &[("overlay", arguments.overlay.name()), ("timeout", &milliseconds)]).await?;
+        machine.run(CREATE, &[("overlay", &arguments.overlay.to_string()), ("timeout", &milliseconds)]).await?;
         let own_name = env::var("USER").ok().and_then(|user| operator_name(&user).ok());
         let name = arguments.operator.or(own_name).unwrap_or_else(|| "admin".to_owned());
         log_in(&machine, &name, &directory).await?;

@@ -10,15 +10,13 @@ use std::{
 
 use clap::{Args, Subcommand};
 use tonic::transport::Channel;
-use warren_manager::{
-    data::{backup, formation},
-    state::Overlay,
-};
+use warren_manager::data::{backup, formation};
 use warren_manifest::parse;
 use warren_proto::{
     details::Details,
     v1::{self, cluster_client::ClusterClient},
 };
+use warren_spec::Overlay;
 
 use crate::{
     client::{self, ClientArguments},
@@ -170,10 +168,9 @@ pub(super) async fn init(
     client: &ClientArguments,
     directories: &DataDirectories,
     settling: &SettleOptions,
-    overlay: super::Overlay,
+    overlay: Overlay,
 ) -> Result<(), Error> {
     let waits = is_manager_unjoined(client, directories).await;
-    let overlay = Overlay::from_proto(overlay.to_proto()).unwrap_or_default();
     let founded = formation::init(&directories.manager(), &settling.hostname(), overlay)?;
     let directory = directories.manager();
     say!(

@@ -5,8 +5,9 @@
 //! the conditions in [`CUTTING_OFF`].
 
 use warren_manager_planner::{Condition, Health, SHUTTING_DOWN};
-use warren_manager_state::{Node, Overlay, SCHEMA_21, State, ids::NodeId};
+use warren_manager_state::{Node, SCHEMA_21, State, ids::NodeId};
 use warren_proto::v1::{self, Problem, Severity};
+use warren_spec::Overlay;
 
 use super::{kind::ProblemKind, problem::ProblemSubject, section::Section};
 

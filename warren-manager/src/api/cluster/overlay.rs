@@ -5,11 +5,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use warren_proto::v1;
+use warren_spec::Overlay;
 
 use crate::{
     api::{Context, Error},
     messages::validate,
-    state::{Change, Node, Overlay, SCHEMA_21, State},
+    state::{Change, Node, SCHEMA_21, State},
 };
 
 /// Time for a node's answer. Its trial takes up to 5 s.
@@ -62,7 +63,7 @@ async fn try_on_all_nodes<'a>(
     }
 
     let token = format!("{:032x}", context.environment.random());
-    let request = v1::OverlayTrialRequest { overlay: overlay.to_proto().into(), token };
+    let request = v1::OverlayTrialRequest { overlay: v1::Overlay::from(overlay).into(), token };
     let answers = join_all(state.nodes().map(|node| ask(context, node, request.clone()))).await;
 
     let mut trials = Vec::new();

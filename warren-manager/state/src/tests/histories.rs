@@ -1,6 +1,7 @@
 //! Property tests: random sequences of all kinds of changes.
 
 use proptest::{prelude::*, sample::Index, strategy::ValueTree as _};
+use warren_spec::Overlay;
 
 use super::*;
 
