@@ -185,11 +185,12 @@ impl Vxlan {
     }
 
     async fn set_peers(&self, netlink: &Netlink, before: &[Peer], wanted: &[Peer]) -> Result<(), Error> {
+        let [before, wanted] = [before, wanted].map(HashSet::<&Peer>::from_iter);
         let mut outcome = Ok(());
-        for peer in before.iter().filter(|peer| !wanted.contains(peer)) {
+        for peer in before.difference(&wanted) {
             outcome = outcome.and(self.remove_peer(netlink, peer).await);
         }
-        for peer in wanted.iter().filter(|peer| !before.contains(peer)) {
+        for peer in wanted.difference(&before) {
             outcome = outcome.and(self.add(netlink, peer).await);
         }
         outcome

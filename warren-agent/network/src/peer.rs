@@ -19,7 +19,7 @@ use warren_telemetry::is_private;
 use crate::directory::Tables;
 
 /// Another node, with which this one exchanges packets directly.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Peer {
     pub(super) node_id: String,
     /// Its address outside the overlay. `None` if it is behind NAT, and must send first.

@@ -238,7 +238,7 @@ async fn upload_activity(
 }
 
 /// Tells a manager what an imported image declares.
-async fn upload_imported(mut dispatcher: DispatcherClient<Channel>, images: Images, request: v1::AgentStatsRequest) {
+async fn upload_imported(dispatcher: DispatcherClient<Channel>, images: Images, request: v1::AgentStatsRequest) {
     let Ok(name) = request.imported_image.parse() else { return };
     let imported_image = images.imported(&name).await.map(|declared| v1::InspectImageResponse {
         imported: true,
@@ -246,27 +246,23 @@ async fn upload_imported(mut dispatcher: DispatcherClient<Channel>, images: Imag
         tcp_ports: declared.tcp_ports.into_iter().map(u32::from).collect(),
         ..Default::default()
     });
-    let messages = [
-        v1::UploadStatsRequest { id: request.id, ..Default::default() },
-        v1::UploadStatsRequest { imported_image, ..Default::default() },
-    ];
-    // After a failure, the manager goes on without this node.
-    let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
+    upload_answer(dispatcher, request.id, v1::UploadStatsRequest { imported_image, ..Default::default() }).await;
 }
 
 /// Tries the port of an overlay, and sends a manager the outcome.
 async fn upload_trial(
-    mut dispatcher: DispatcherClient<Channel>,
+    dispatcher: DispatcherClient<Channel>,
     network: Network,
     id: String,
     request: v1::OverlayTrialRequest,
 ) {
     let overlay_trial = Some(network.try_overlay(&request).await);
-    let messages = [
-        v1::UploadStatsRequest { id, ..Default::default() },
-        v1::UploadStatsRequest { overlay_trial, ..Default::default() },
-    ];
-    // After a failure, the manager leaves the overlay as it is.
+    upload_answer(dispatcher, id, v1::UploadStatsRequest { overlay_trial, ..Default::default() }).await;
+}
+
+/// Answers the request with this id in one message. After a failure, the manager finds that this node does not answer.
+async fn upload_answer(mut dispatcher: DispatcherClient<Channel>, id: String, answer: v1::UploadStatsRequest) {
+    let messages = [v1::UploadStatsRequest { id, ..Default::default() }, answer];
     let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
 }
 

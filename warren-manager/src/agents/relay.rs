@@ -181,6 +181,12 @@ impl Relay {
         self.request(node, (request.id.clone(), Message::Stats(request)), |inner| &inner.stats, ()).await
     }
 
+    /// Asks a node a question that it answers in one message. `None` if it does not.
+    pub(crate) async fn ask(&self, node: &NodeId, request: v1::AgentStatsRequest) -> Option<v1::UploadStatsRequest> {
+        let mut answers = self.stats(node, request).await.ok()?;
+        answers.recv().await?.ok()
+    }
+
     /// Asks a node to run a command in a container; fails if it has no session.
     pub(crate) async fn exec(
         &self,

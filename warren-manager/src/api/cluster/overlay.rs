@@ -95,8 +95,8 @@ async fn try_on_all_nodes<'a>(
 async fn ask(context: &Context, node: &Node, trial: v1::OverlayTrialRequest) -> Option<v1::OverlayTrial> {
     let id = format!("{:032x}", context.environment.random());
     let request = v1::AgentStatsRequest { id, overlay_trial: Some(trial), ..Default::default() };
-    let mut answers = context.findings.relay.stats(&node.id, request).await.ok()?;
-    timeout(TRIAL_TIMEOUT, answers.recv()).await.ok()??.ok()?.overlay_trial
+    let answer = timeout(TRIAL_TIMEOUT, context.findings.relay.ask(&node.id, request)).await.ok()?;
+    answer?.overlay_trial
 }
 
 fn refusal(faults: &[String]) -> Error {

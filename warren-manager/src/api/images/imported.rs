@@ -31,5 +31,5 @@ pub(super) async fn inspect(context: &Context, state: &State, image: &ImageName)
 async fn ask(context: &Context, node: NodeId, image: &ImageName) -> Option<v1::InspectImageResponse> {
     let id = format!("{:032x}", context.environment.random());
     let request = v1::AgentStatsRequest { id, imported_image: image.to_string(), ..Default::default() };
-    context.findings.relay.stats(&node, request).await.ok()?.recv().await?.ok()?.imported_image
+    context.findings.relay.ask(&node, request).await?.imported_image
 }
