@@ -29,13 +29,19 @@ pub struct Rollback {
 impl ServiceSpec {
     /// Restricts the ports to loopback that `current` has there: a rollback must not open them again.
     pub fn keep_on_loopback(&mut self, current: &Self) {
-        for restricted in current.ports.iter().filter(|port| !port.host_ip.is_empty()) {
-            let same = self.ports.iter_mut().filter(|port| {
-                let has_number =
-                    port.host_port == restricted.host_port || port.container_port == restricted.container_port;
-                port.host_port != 0 && has_number && protocol_name(port) == protocol_name(restricted)
-            });
-            same.for_each(|port| port.host_ip.clone_from(&restricted.host_ip));
+        let published = |port: &&v1::Port| port.host_port != 0;
+        for port in self.ports.iter_mut().filter(|port| port.host_port != 0) {
+            let now = current.ports.iter().filter(published).filter(|now| protocol_name(now) == protocol_name(port));
+            let (open, restricted): (Vec<_>, Vec<_>) = now.partition(|now| now.host_ip.is_empty());
+            // A container's port may be published twice, once to all.
+            if open.iter().any(|now| now.host_port == port.host_port && now.container_port == port.container_port) {
+                continue;
+            }
+            let is_same =
+                |now: &&v1::Port| now.host_port == port.host_port || now.container_port == port.container_port;
+            if let Some(now) = restricted.into_iter().find(is_same) {
+                port.host_ip.clone_from(&now.host_ip);
+            }
         }
     }
 }

@@ -301,6 +301,23 @@ async fn a_port_on_loopback_stays_there_when_its_service_or_stack_is_rolled_back
     assert_eq!(manager.stored("web").spec.ports[0].host_ip, "127.0.0.1");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_rollback_leaves_a_port_public_that_is_also_on_loopback() {
+    let manager = Manager::current().await;
+    for own in [9000, 9001] {
+        let ports = json!([
+            {"containerPort": 80, "hostPort": 8080},
+            {"containerPort": 80, "hostPort": 8081, "hostIp": "127.0.0.1"},
+            {"containerPort": own},
+        ]);
+        manager.apply("", &[service_with("web", json!({"ports": ports}))]).await;
+    }
+    manager.undo_stack(1).await.expect("rolled back");
+    let web = manager.stored("web");
+    let public = web.spec.ports.iter().find(|port| port.host_port == 8080).expect("it is published");
+    assert_eq!(public.host_ip, "");
+}
+
 /// Resolves a tag to another digest each time.
 #[derive(Debug, Default)]
 struct MovingTag(AtomicU32);
