@@ -265,7 +265,9 @@ fn failed_run(job: &Service, state: &State) -> Option<String> {
 
 /// Returns the warning of a container that counts as ready although one of its ports is closed.
 fn not_listening(service: &Service, state: &State) -> Option<String> {
-    let serving = state.containers_of(&service.id).filter(|container| container.is_live() && container.status.serves());
+    // `--wait` fails for this problem, and must not blame a fix for the containers that it replaces.
+    let current = state.containers_of(&service.id).filter(|container| container.revision.number == service.generation);
+    let serving = current.filter(|container| container.is_live() && container.status.serves());
     let mut messages = serving.filter_map(|container| Some(&container.status.readiness.as_ref()?.message));
     messages.find(|message| !message.is_empty()).cloned()
 }
