@@ -385,7 +385,7 @@ impl Network {
         let served = api.clone().chain([*managers_metrics_port, *metrics_port]).collect();
         let metrics = [*managers_metrics_port, *metrics_port].into();
         let mut closed = BlockedEndpoints { served, metrics, ..BlockedEndpoints::default() };
-        closed.has_metadata = !reach.contains(&Reach::Metadata);
+        closed.blocks_metadata = !reach.contains(&Reach::Metadata);
         if !reach.contains(&Reach::Managers) {
             closed.elsewhere.extend(managers.clone());
             closed.here.extend(api);

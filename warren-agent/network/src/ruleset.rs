@@ -51,8 +51,8 @@ pub(super) struct BlockedEndpoints {
     pub(super) served: BTreeSet<u16>,
     /// The ports of metrics. Containers may connect to them, but from source ports that show what they are.
     pub(super) metrics: BTreeSet<u16>,
-    /// Whether [`METADATA_SERVICES`] are among them.
-    pub(super) has_metadata: bool,
+    /// Whether containers cannot connect to [`METADATA_SERVICES`].
+    pub(super) blocks_metadata: bool,
 }
 
 /// Where clouds serve a machine's credentials and its user data, on port 80: most of them, AWS over IPv6, and Scaleway.
@@ -215,7 +215,7 @@ pub(super) fn render(
         rules.add("closed-elsewhere", at.port().to_string(), None);
         rules.add(if at.is_ipv4() { "closed4" } else { "closed6" }, format!("{} . {}", at.ip(), at.port()), None);
     }
-    if closed.has_metadata {
+    if closed.blocks_metadata {
         for (set, address) in METADATA_SERVICES {
             rules.add(set, format!("{address} . 80"), None);
         }
@@ -349,7 +349,7 @@ mod tests {
     #[test]
     fn rules_forward_only_to_healthy_endpoints() {
         let closed = BlockedEndpoints {
-            has_metadata: false,
+            blocks_metadata: false,
             here: [7443].into(),
             served: [7443, 9464].into(),
             metrics: [9464].into(),

@@ -337,7 +337,7 @@ impl Proxy {
             return misdirected("this host requires a client certificate: open a new connection for it");
         }
         check_connection(client.server_name.as_deref())?;
-        // Only a preflight request that the ingress answers itself: a container might send a page in response.
+        // `is_preflight` implies `cors`. Without that, a container would answer, perhaps with the protected page.
         route.policy.admit(is_preflight, request.headers(), client.address(), &path).await?;
         // Before `forward_auth`: browsers send these requests without cookies.
         if let Some(cors) = route.policy.cors.as_ref().filter(|_| is_preflight) {

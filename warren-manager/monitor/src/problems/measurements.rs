@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_connections_to_localhost_are_a_problem_only_after_a_start() {
+    fn refused_connections_to_localhost_are_no_problem_around_a_start() {
         let (mut state, web) = (founded(), service("web", "web", 1));
         let created = Change::CreateContainer(Box::new(container("web-1", &web, 1, 0)));
         apply(&mut state, [Change::RaiseSchema(SCHEMA), put(web), created]);
