@@ -29,20 +29,33 @@ pub struct Rollback {
 impl ServiceSpec {
     /// Restricts the ports to loopback that `current` has there: a rollback must not open them again.
     pub fn keep_on_loopback(&mut self, current: &Self) {
-        let published = |port: &&v1::Port| port.host_port != 0;
         for port in self.ports.iter_mut().filter(|port| port.host_port != 0) {
-            let now = current.ports.iter().filter(published).filter(|now| protocol_name(now) == protocol_name(port));
-            let (open, restricted): (Vec<_>, Vec<_>) = now.partition(|now| now.host_ip.is_empty());
-            // A container's port may be published twice, once to all.
-            if open.iter().any(|now| now.host_port == port.host_port && now.container_port == port.container_port) {
+            // A container's port may be published twice: on loopback, and to all.
+            if current.is_public(port) {
                 continue;
             }
-            let is_same =
-                |now: &&v1::Port| now.host_port == port.host_port || now.container_port == port.container_port;
-            if let Some(now) = restricted.into_iter().find(is_same) {
-                port.host_ip.clone_from(&now.host_ip);
+            if let Some(address) = current.loopback_address(port) {
+                address.clone_into(&mut port.host_ip);
             }
         }
+    }
+
+    /// Whether this spec publishes the same container port at the same host port, to all addresses.
+    fn is_public(&self, port: &v1::Port) -> bool {
+        self.ports.iter().any(|own| {
+            let is_same = own.host_port == port.host_port && own.container_port == port.container_port;
+            own.host_ip.is_empty() && is_same && protocol_name(own) == protocol_name(port)
+        })
+    }
+
+    /// Returns the address to which this spec restricts the same host port or the same container port.
+    fn loopback_address(&self, port: &v1::Port) -> Option<&str> {
+        let restricted = self.ports.iter().find(|own| {
+            let is_restricted = own.host_port != 0 && !own.host_ip.is_empty();
+            let overlaps = own.host_port == port.host_port || own.container_port == port.container_port;
+            is_restricted && overlaps && protocol_name(own) == protocol_name(port)
+        })?;
+        Some(&restricted.host_ip)
     }
 }
 
