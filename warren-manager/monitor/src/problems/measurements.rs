@@ -72,7 +72,8 @@ impl Measured<'_> {
             if !is_listed {
                 problems.extend(self.other_incident(own, &open));
             }
-            add_findings(own, self.has_recent_start(own.service), problems);
+            let lasting = own.surveyed.findings.iter().filter(|finding| !self.is_part_of_start(own.service, finding));
+            add_findings(own, lasting, problems);
 
             for problem in problems.iter_mut().filter(|problem| own.has(problem)) {
                 self.explain(own, problem);
@@ -81,8 +82,12 @@ impl Measured<'_> {
         }
     }
 
-    /// Whether one of a service's containers is starting, or has just done so.
-    fn has_recent_start(&self, service: &Service) -> bool {
+    /// Whether a finding is about refused connections to `localhost` while one of the service's containers is starting, or has
+    /// just done so. A health check asks there, and is refused until the application listens.
+    fn is_part_of_start(&self, service: &Service, finding: &v1::Finding) -> bool {
+        if finding.kind() != FindingKind::ConnectFailures || finding.subject != LOCALHOST {
+            return false;
+        }
         let mut live = self.state.containers_of(&service.id).filter(|container| container.is_live());
         live.any(|container| {
             container.status.is_starting() || self.now.since(container.status.serves_since()) < AFTER_START
@@ -217,13 +222,13 @@ fn failures(surveyed: &Surveyed) -> u64 {
 }
 
 /// Makes problems of a service's findings, the most severe first.
-fn add_findings(own: &MeasuredService<'_>, has_recent_start: bool, problems: &mut Vec<Problem>) {
+fn add_findings<'a>(
+    own: &MeasuredService<'_>,
+    findings: impl Iterator<Item = &'a v1::Finding>,
+    problems: &mut Vec<Problem>,
+) {
     // The records of its containers show a crash loop sooner.
-    let mut findings = Vec::from_iter(own.surveyed.findings.iter().filter(|own| own.kind() != FindingKind::CrashLoop));
-    if has_recent_start {
-        // A health check asks `localhost`, and is refused until the application listens.
-        findings.retain(|finding| !(finding.kind() == FindingKind::ConnectFailures && finding.subject == LOCALHOST));
-    }
+    let mut findings = Vec::from_iter(findings.filter(|finding| finding.kind() != FindingKind::CrashLoop));
     findings.sort_by_key(|finding| Reverse(finding.severity()));
 
     for finding in findings {
@@ -248,17 +253,31 @@ mod tests {
     use super::*;
     use crate::{causes::Explained, inputs::Everything};
 
+    /// Returns the problems that measurements of `web` show.
+    fn problems_of_web(
+        state: &State,
+        now: Timestamp,
+        fault: Option<v1::Fault>,
+        findings: Vec<v1::Finding>,
+    ) -> Vec<Problem> {
+        let cause = v1::RootCause { chain: vec!["web".to_owned()], ..Default::default() };
+        let explanation = fault.map(|_| ("web".to_owned(), Explained { cause, incident_at: None }));
+        let surveyed =
+            Surveyed { fault, is_at_ingress: false, findings, last_requests: LastRequests::Unknown, is_silent: false };
+        let survey =
+            Survey { explanations: explanation.into_iter().collect(), services: [("web".to_owned(), surveyed)].into() };
+        let mut problems = Vec::new();
+        Measured { state, scope: &Everything, survey: &survey, now, leads_for: UNRESOLVED }.complete(&mut problems);
+        problems
+    }
+
     /// Returns the incident that is named for requests to `web` that are rejected since a second. One that began at second 0,
     /// with the culprit `db`, is still open.
     fn incident_of_rejections(since: u64) -> String {
-        let cause = |chain: &[&str]| v1::RootCause {
-            chain: Vec::from_iter(chain.iter().map(ToString::to_string)),
-            ..Default::default()
-        };
         let earlier = v1::Incident {
             services: vec!["web".to_owned()],
             started_at: Some(Timestamp(0).to_proto()),
-            cause: Some(cause(&["web", "db"])),
+            cause: Some(v1::RootCause { chain: vec!["web".to_owned(), "db".to_owned()], ..Default::default() }),
             ..Default::default()
         };
         let incident = Change::Incident(IncidentChange::Put(Incident { id: "earlier".into(), parts: vec![earlier] }));
@@ -273,21 +292,7 @@ mod tests {
             is_rejecting: true,
             ..Default::default()
         };
-        let surveyed = Surveyed {
-            fault: Some(fault),
-            is_at_ingress: false,
-            findings: Vec::new(),
-            last_requests: LastRequests::Unknown,
-            is_silent: false,
-        };
-        let survey = Survey {
-            explanations: [("web".to_owned(), Explained { cause: cause(&["web"]), incident_at: None })].into(),
-            services: [("web".to_owned(), surveyed)].into(),
-        };
-        let mut problems = Vec::new();
-        Measured { state: &state, scope: &Everything, survey: &survey, now, leads_for: UNRESOLVED }
-            .complete(&mut problems);
-        problems.remove(0).incident
+        problems_of_web(&state, now, Some(fault), Vec::new()).remove(0).incident
     }
 
     #[test]
@@ -302,18 +307,7 @@ mod tests {
                 severity: Severity::Warning.into(),
                 ..Default::default()
             };
-            let surveyed = Surveyed {
-                fault: None,
-                is_at_ingress: false,
-                findings: vec![finding],
-                last_requests: LastRequests::Unknown,
-                is_silent: false,
-            };
-            let survey = Survey { explanations: [].into(), services: [("web".to_owned(), surveyed)].into() };
-            let (now, mut problems) = (Timestamp(second * 1000), Vec::new());
-            Measured { state: &state, scope: &Everything, survey: &survey, now, leads_for: UNRESOLVED }
-                .complete(&mut problems);
-            problems.len()
+            problems_of_web(&state, Timestamp(second * 1000), None, vec![finding]).len()
         };
         assert_eq!([problems_at(30, LOCALHOST), problems_at(300, LOCALHOST), problems_at(30, "db")], [0, 1, 1]);
     }
