@@ -120,7 +120,7 @@ impl FirewallWatch {
 
         // Also if they look the same: a reload may have undone what was added after the last reading.
         if self.network.0.options.firewall_rules {
-            let overlay = self.overlay_link();
+            let overlay = self.network.overlay_link();
             for iptables in self.iptables.iter_mut().filter(|iptables| self.foreign.has_table(iptables.table())) {
                 iptables.reconcile(&overlay, &self.host_services).await;
             }
@@ -139,7 +139,7 @@ impl FirewallWatch {
         self.ports = ports;
         let proof = if may_drop { self.prove().await } else { Ok(Proof::default()) };
         let blocked = match proof {
-            Ok(proof) => advice::explain(&proof, &self.ports, &self.foreign, &self.overlay_link()),
+            Ok(proof) => advice::explain(&proof, &self.ports, &self.foreign, &self.network.overlay_link()),
             Err(error) => {
                 tracing::warn!(%error, "cannot check the data path; retrying");
                 self.next_proof = Instant::now() + RETRY_INTERVAL;
@@ -201,13 +201,6 @@ impl FirewallWatch {
                 .filter_map(|node| node.address.parse().ok())
                 .collect(),
         }
-    }
-
-    fn overlay_link(&self) -> String {
-        crate::overlay::link_name(
-            self.network.overlay_kind(),
-            &self.network.0.directory.addressing().unwrap_or_default().node_id,
-        )
     }
 
     /// Returns the ports at which clients should reach this node.

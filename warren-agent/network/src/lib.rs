@@ -358,6 +358,11 @@ impl Network {
         self.0.options.overlay_by(&self.0.directory.tables().borrow())
     }
 
+    /// Returns the name of the link that carries the overlay.
+    fn overlay_link(&self) -> String {
+        overlay::link_name(self.overlay_kind(), &self.0.directory.addressing().unwrap_or_default().node_id)
+    }
+
     /// Returns this node's WireGuard public key.
     #[must_use]
     pub fn public_key(&self) -> String {

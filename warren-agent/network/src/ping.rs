@@ -49,12 +49,12 @@ pub(super) async fn watch(network: Network) {
         paths.retain(|peer| detector.node_id(*peer).is_some());
         network.report_paths(&paths, &detector);
         directory.set_silent(detector.silent());
-        let Some(addressing) = directory.addressing().filter(|_| !detector.is_idle()) else {
+        if directory.addressing().is_none() || detector.is_idle() {
             // It cannot fail: `directory` holds the sender.
             let _ = tables.changed().await;
             continue;
-        };
-        let link = overlay::link_name(network.overlay_kind(), &addressing.node_id);
+        }
+        let link = network.overlay_link();
         loop {
             let due = detector.next_round();
             let pinged = pinger.ping(&link, due.clone());
