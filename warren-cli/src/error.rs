@@ -91,6 +91,8 @@ pub(crate) enum Error {
     NotEnded { service: String, timeout: Duration, why: String },
     #[error("containers of {service} are still there after {} s: {left}", timeout.as_secs())]
     NotGone { service: String, timeout: Duration, left: String },
+    #[error("{0}")]
+    Worse(String),
     #[error("visitors cannot reach {0}")]
     NotListening(String),
     #[error("https://{host} is not served: {why}")]
@@ -237,6 +239,7 @@ impl Error {
             | Self::NotGone { .. }
             | Self::NoHttps { .. }
             | Self::NotListening(_)
+            | Self::Worse(_)
             | Self::NotEnded { .. }
             | Self::ServiceFailed { .. }
             | Self::NotSignalled { .. }

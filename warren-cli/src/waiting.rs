@@ -93,6 +93,9 @@ pub(crate) struct RemovalArguments {
 
 /// Grace period before a failure is reported as final: the container may be retried on another node.
 const RETRY_GRACE: Duration = Duration::from_secs(1);
+/// How long the check that follows a wait is repeated while no manager answers.
+const ELECTION_GRACE: Duration = Duration::from_secs(60);
+
 /// With `--wait`, waits for all of these services at once until they are ready. Each is as its change has returned it.
 pub(crate) async fn ready(
     client: &ClientArguments,
@@ -103,7 +106,19 @@ pub(crate) async fn ready(
         return Ok(());
     }
     let limit = if wait.timeout.is_default { Limit::SinceProgress } else { Limit::Total };
-    rollouts::all_ready(client, services, Some(limit(wait.timeout.value)), wait.stable.as_stable()).await
+    reachable(client, services, Some(limit(wait.timeout.value)), wait.stable).await
+}
+
+/// Waits until services are ready, and fails unless they then listen where their visitors are sent.
+pub(crate) async fn reachable(
+    client: &ClientArguments,
+    services: Vec<v1::Service>,
+    limit: Option<Limit>,
+    stable: Seconds,
+) -> Result<(), Error> {
+    rollouts::all_ready(client, services.clone(), limit, stable.as_stable()).await?;
+    let deadline = Some(Instant::now() + ELECTION_GRACE);
+    retry_while_unavailable(deadline, async || listening::check(client, &services).await).await
 }
 
 /// With `--wait`, waits for the services, jobs and certificates of a plan that has been carried out.
@@ -120,16 +135,14 @@ pub(crate) async fn planned(client: &ClientArguments, plan: &v1::Plan, wait: Wai
     serving(client, services, &Vec::from_iter(ingresses.map(|object| object.id.clone())), wait).await
 }
 
-/// Waits until services are ready, and until visitors can reach them, also through the ingresses with these ids.
+/// Waits until services are ready, and the ingresses with these ids have their certificates.
 pub(crate) async fn serving(
     client: &ClientArguments,
     services: Vec<v1::Service>,
     ingresses: &[String],
     wait: WaitArguments,
 ) -> Result<(), Error> {
-    ready(client, services.clone(), wait).await?;
-    let deadline = Some(Instant::now() + wait.timeout.value);
-    retry_while_unavailable(deadline, async || listening::check(client, &services, ingresses).await).await?;
+    ready(client, services, wait).await?;
     certificates::issued(client, ingresses, wait).await
 }
 

@@ -1,6 +1,6 @@
 //! Published ports of a project.
 
-use warren_tests::{Site, World, run, until};
+use warren_tests::{Cli as _, Site, World, run, until};
 
 use super::Project;
 
@@ -44,4 +44,10 @@ services:
         assert!(outcome.code == 1 && outcome.stderr.contains(&said), "{outcome:?}");
     }
     let _ = project.compose("up --wait unvisited").succeeded();
+
+    let started = project.compose("start --wait loopback");
+    assert!(started.code == 1 && started.stderr.contains("visitors cannot reach shop/loopback"), "{started:?}");
+    assert!(
+        world.warren_line("service wait shop/elsewhere").failed(1).contains("visitors cannot reach shop/elsewhere")
+    );
 }

@@ -90,6 +90,19 @@ fn a_healthy_version_that_answers_500_is_rolled_back_after_its_first_container()
 }
 
 #[test]
+fn a_wait_fails_for_a_worse_version_that_is_not_rolled_back() {
+    let world = World::with_warren("verdict-wait");
+    let good = Server { delay_ms: 0, ..Server::new(1) };
+    let bad = Server { env: ", FAIL_PERCENT: \"50\"", ..good.clone() };
+    let _ = world.apply(&good.manifest(), &WAIT).succeeded();
+    let _load = start_load(&world, &["api"], 4);
+
+    let said = world.apply(&bad.manifest(), &WAIT).failed(1);
+    assert!(said.contains("requests failed") && said.contains("warren service rollback api"), "{said}");
+    let _ = world.warren_line("service scale api 2 --wait").succeeded();
+}
+
+#[test]
 fn a_version_that_hangs_or_fails_behind_another_service_is_rolled_back() {
     let world = World::with_warren("verdict-served");
     let more = "  healthCheck: {type: http, endpoint: \"http://:8000/healthz\", interval: 1s}\n  \

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tonic::Code;
 use warren_proto::v1::{self, RolloutState, deployments_client::DeploymentsClient, service_spec::Mode};
 use warren_rollout::{
-    container,
+    container, failure_action,
     time::{span, unix},
 };
 
@@ -91,28 +91,43 @@ pub(crate) async fn all_ready(
     for (name, lines) in last_output {
         eprintln!("last output of {}:\n  {}", printable(&name), printable_lines(&lines.join("\n  ")));
     }
-    Error::all(outcomes.into_iter().zip(&services).map(|(outcome, asked)| outcome.map(|ready| report(&ready, asked))))
+    let mut conclusions = Vec::new();
+    for (outcome, asked) in outcomes.into_iter().zip(&services) {
+        conclusions.push(outcome.and_then(|ready| conclude(&ready, asked)));
+    }
+    Error::all(conclusions)
 }
 
-/// Prints what else there is to know about a service after a successful wait, at whose beginning it was `asked`.
-fn report(service: &v1::Service, asked: &v1::Service) {
-    let Some(v1::ServiceSpec { name, mode, .. }) = &service.spec else { return };
+/// Prints what else there is to know about a ready service, which was `asked` when the wait began. Fails if a deployment has
+/// made it worse during the wait.
+fn conclude(service: &v1::Service, asked: &v1::Service) -> Result<(), Error> {
+    let Some(v1::ServiceSpec { name, mode, update_config, .. }) = &service.spec else { return Ok(()) };
     service::warn_of_mixed_images(service);
     if matches!(mode, Some(Mode::Global(_))) && service.status.unwrap_or_default().desired == 0 {
         eprintln!("service {name} has no containers: no node meets its constraints, or those that do are drained");
     }
     if !service.unmet_dependency.is_empty() {
         eprintln!("service {name} {}: a dependency awaits promotion (`warren service ls`)", service.unmet_dependency);
-        return;
+        return Ok(());
     }
-    let Some(latest) = &service.deployment else { return };
+    let Some(latest) = &service.deployment else { return Ok(()) };
     let line = format!("deployment of {name}: {}{}", deployment::summary(latest), deployment::advice(service));
+
     if deployment::is_worse(latest) {
+        let had_ended =
+            asked.deployment.as_ref().is_some_and(|it| it.to_revision == latest.to_revision && it.ended_at.is_some());
+        // With another action, a worse deployment goes on only if an operator accepts it.
+        let action = failure_action(&update_config.clone().unwrap_or_default(), latest.strategy());
+        let goes_on_unasked = action == v1::FailureAction::Continue;
+        if !had_ended && goes_on_unasked {
+            return Err(Error::Worse(line));
+        }
         output::warn(&line);
     } else if latest.ended_at.is_none() || (latest.verdict.is_some() && unix(latest.ended_at) >= unix(asked.updated_at))
     {
         eprintln!("{}", printable(&line));
     }
+    Ok(())
 }
 
 impl Waiter<'_> {

@@ -11,10 +11,7 @@ use crate::{
     error::Error,
     objects::service,
     options::complete,
-    waiting::{
-        Seconds, SecondsParser, ended,
-        rollouts::{self, Limit},
-    },
+    waiting::{Seconds, SecondsParser, ended, reachable, rollouts::Limit},
 };
 
 /// Condition to wait for.
@@ -54,9 +51,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let timeout = arguments.timeout.map(Duration::from_secs);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     match until {
-        Until::Ready => {
-            rollouts::all_ready(client, vec![service], timeout.map(Limit::Total), arguments.stable.as_stable()).await
-        }
+        Until::Ready => reachable(client, vec![service], timeout.map(Limit::Total), arguments.stable).await,
         Until::Ended => ended(client, service, deadline, arguments.timeout.unwrap_or_default()).await,
     }
 }
