@@ -26,6 +26,8 @@ pub(super) struct RestoreChoice {
     pub(super) mounts: Vec<ChosenMount>,
     /// The mounts that it leaves out, each with the reason.
     pub(super) omitted: Vec<String>,
+    /// The lost volumes that the requested backups lack.
+    pub(super) unsaved_volumes: Vec<String>,
     /// Whether they are the lost volumes of all stacks.
     pub(super) is_recovery: bool,
     pub(super) warnings: Vec<String>,
@@ -259,6 +261,7 @@ impl<'a> Chooser<'a> {
             } else if volume.is_directory() && self.source_for(stack, name, stack).is_ok() {
                 self.add(stack, name, stack)?;
             } else {
+                self.choice.unsaved_volumes.push(volume.qualified_name());
                 let lack = self.no_backup(&format!("the lost volume {}", volume.qualified_name()));
                 self.warn(match last {
                     Some(last) => format!("{lack}; its last backup is {}", last.id),

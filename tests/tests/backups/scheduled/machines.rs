@@ -49,6 +49,26 @@ fn one_command_brings_back_the_services_of_a_lost_machine() {
 }
 
 #[test]
+fn a_recovery_fails_if_a_lost_volume_is_in_no_backup() {
+    let mut site = Site::new("backup-unsaved", 1, 1).and_cluster();
+    let project = Project::new(&site.world, COMPOSE);
+    let _ = project.shell(r#""$0" node cordon node-0; compose up --wait"#).succeeded();
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    let _ = project.backup("run --wait").succeeded();
+    let _ = site.world.warren_line("volume create uploads").succeeded();
+    site.world.create("later", 1, &["--mount=uploads:/uploads", "--init"], "sleep 600");
+    let _ = site.world.warren_line("node uncordon node-0").succeeded();
+
+    site.power_off(1);
+    site.wait_for_nodes(0, "DOWN", 1);
+    let project = Project::new(&site.world, COMPOSE);
+    let outcome = project.backup("restore --wait");
+    assert!(!outcome.stdout.contains("is restored"), "{outcome:?}");
+    assert!(error(outcome, 1).contains("stay lost, for lack of a backup: uploads"));
+    assert_eq!(project.in_db("echo back"), "back\n");
+}
+
+#[test]
 fn a_node_without_restic_has_a_condition_while_backups_are_on() {
     let mut world = World::with_containerd("backup-condition");
     world.start_manager();

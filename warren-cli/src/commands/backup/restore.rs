@@ -77,7 +77,11 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     for v1::VolumeRestore { name, displaced, .. } in ended.mounts.iter().filter(|mount| !mount.displaced.is_empty()) {
         output::warn(&format!("files that were in {name} have made way: that node keeps them in {displaced}"));
     }
-    if response.uncovered.is_empty() {
+    let mut outcome = Ok(());
+    if !response.unsaved_volumes.is_empty() {
+        let names = response.unsaved_volumes.join(", ");
+        outcome = Err(Error::Backup(format!("these volumes stay lost, for lack of a backup: {names}")));
+    } else if response.uncovered.is_empty() {
         say!("the data is restored");
     } else {
         say!("the volumes are restored, but not {}", response.uncovered.join(", nor "));
@@ -88,7 +92,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     for name in &services {
         restarted.push(service::get(client, name).await?);
     }
-    waiting::ready(client, restarted, wait).await
+    Error::all([outcome, waiting::ready(client, restarted, wait).await])
 }
 
 fn row(volume: v1::VolumeRestore) -> [String; 4] {

@@ -111,7 +111,7 @@ impl RestoreRun {
         let mut run = Self { operation, record, force: request.force, is_resumable, targets, mounts, creations, gone };
         run.begin_record(&state);
         let restore = Some(run.record.clone());
-        Ok((run, v1::RestoreBackupResponse { restore, warnings, uncovered }))
+        Ok((run, v1::RestoreBackupResponse { restore, warnings, uncovered, unsaved_volumes: choice.unsaved_volumes }))
     }
 
     fn begin_record(&mut self, state: &State) {
