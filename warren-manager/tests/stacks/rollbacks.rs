@@ -18,6 +18,8 @@ use warren_spec::{ImageName, Stack};
 use super::{fields, objects::*, pruning, request, steps};
 use crate::seams::{Disk, Manager, agent, running, until};
 
+const HASH: &str = "$2y$05$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC";
+
 /// All of these work in the stack `default`.
 impl Manager {
     async fn undo_stack(&self, revision: u64) -> Result<v1::Plan, Status> {
@@ -316,6 +318,55 @@ async fn a_rollback_leaves_a_port_public_that_is_also_on_loopback() {
     let web = manager.stored("web");
     let public = web.spec.ports.iter().find(|port| port.host_port == 8080).expect("it is published");
     assert_eq!(public.host_ip, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_opens_nothing_that_an_ingress_guards_now() {
+    let manager = Manager::current().await;
+    let guarded = |name: &str, host: &str, service: &str| {
+        let Spec::Ingress(open) = ingress(name, host, service) else { unreachable!() };
+        Spec::Ingress(v1::IngressSpec { basic_auth_secret: "users".to_owned(), ..open })
+    };
+    let [web, tool] = ["web", "tool"].map(|name| service_with(name, json!({})));
+    let users = secret("users", &format!("ann:{HASH}"));
+    manager.apply("", &[web.clone(), ingress("site", "a.example", "web")]).await;
+    let ingresses = [
+        guarded("site", "a.example", "web"),
+        guarded("admin", "b.example", "web"),
+        guarded("tool", "c.example", "tool"),
+    ];
+    manager.apply("", &[[web, tool, users], ingresses].concat()).await;
+
+    manager.undo_stack(1).await.expect("rolled back");
+    let mut left = Vec::new();
+    for object in manager.exported().await {
+        match object.spec.expect("a kind") {
+            Spec::Ingress(ingress) => left.push(format!("{} with {}", ingress.name, ingress.basic_auth_secret)),
+            other => left.push(other.name().name),
+        }
+    }
+    left.sort();
+    assert_eq!(left, ["admin with users", "site with users", "users", "web"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_restores_the_routes_of_an_ingress_but_not_who_may_use_them() {
+    let manager = Manager::current().await;
+    for (service, clients, user) in [("old", "10.0.0.0/8", "ann"), ("new", "10.1.0.0/16", "bob")] {
+        let Spec::Ingress(open) = ingress("site", "a.example", service) else { unreachable!() };
+        let (basic_auth_secret, allowed_clients) = ("users".to_owned(), vec![clients.to_owned()]);
+        let site = Spec::Ingress(v1::IngressSpec { basic_auth_secret, allowed_clients, ..open });
+        manager.apply("", &[service_with(service, json!({})), secret("users", &format!("{user}:{HASH}")), site]).await;
+    }
+
+    let plan = manager.undo_stack(1).await.expect("rolled back");
+    let users = plan.objects.iter().find(|object| object.name == "users").expect("it is in the plan");
+    assert_eq!(users.action(), v1::PlanAction::Keep);
+    let specs = manager.exported().await.into_iter().filter_map(|object| object.spec);
+    let site =
+        specs.filter_map(|spec| if let Spec::Ingress(it) = spec { Some(it) } else { None }).next().expect("kept");
+    assert_eq!(Vec::from_iter(site.all_backends().map(|backend| &backend.service_name)), ["old"]);
+    assert_eq!(site.allowed_clients, ["10.1.0.0/16"]);
 }
 
 /// Resolves a tag to another digest each time.

@@ -1,5 +1,7 @@
 //! Plans the return of a stack to an earlier revision. It asks no registry and opens no secret to restore it.
 
+mod guards;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use warren_proto::v1::{
@@ -12,7 +14,7 @@ use crate::{
     caller::Caller,
     error::Error,
     state::{
-        Change, Expected, JobChange, RecordedObject, RecordedObjects, RecordedValue, RevisionSource, Service,
+        Change, Expected, JobChange, Object, RecordedObject, RecordedObjects, RecordedValue, RevisionSource, Service,
         StackChange, TlsCertificate, secret_mounts_mut,
     },
 };
@@ -58,7 +60,14 @@ impl Planner<'_> {
             }
             self.applied.insert((rank(name), index), step);
         }
-        self.delete(added, deletion);
+        let mut unneeded = Vec::new();
+        for name in added {
+            match self.known(&name).and_then(|object| guards::restored_service_behind(object, &objects)) {
+                Some(service) => self.deleted.push(kept(&name, format!("it guards {service}"))),
+                None => unneeded.push(name),
+            }
+        }
+        self.delete(unneeded, deletion);
         for service in stale.values() {
             if self.after.service(&service.id).is_some() {
                 self.restore_service(service, true)?;
@@ -99,6 +108,9 @@ impl Planner<'_> {
             let why = "it was removed and created again, so its earlier value is gone";
             return Ok(known.map_or_else(|| step(name, PlanAction::Absent), |_| kept(name, why.to_owned())));
         }
+        if name.kind() == ObjectKind::Secret && guards::has_users(self.before, self.stack, &name.name) {
+            return Ok(kept(name, "it has the users of an ingress".to_owned()));
+        }
         match object {
             RecordedObject::Secret(_) | RecordedObject::Volume => {}
             RecordedObject::Certificate(certificate, _) => self.restore_certificate(certificate)?,
@@ -106,6 +118,9 @@ impl Planner<'_> {
             RecordedObject::Ingress(ingress) => {
                 let mut spec = ingress.spec.clone();
                 spec.pause.take_if(|_| ingress.is_paused_by_operator);
+                if let Some(Object::Ingress(current)) = known {
+                    guards::keep(&mut spec, &current.spec);
+                }
                 let change = IngressRules(self.admission).planned(self.before, self.stack, spec)?;
                 change.map_or(Ok(()), |change| self.push(change))?;
             }
