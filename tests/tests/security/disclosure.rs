@@ -12,8 +12,10 @@ const NEW: &str = "n3w-c4n4ry";
 
 #[test]
 fn plans_and_histories_have_no_values_unless_they_are_asked_for() {
-    const COMPOSE: &str =
-        "services: {db: {image: $IMAGE, command: 'sleep 600 $WORD', environment: {DB_PASSWORD: $WORD}}}";
+    const COMPOSE: &str = "
+services:
+  db: {image: $IMAGE, command: 'sleep 600 $WORD', environment: {DB_PASSWORD: $WORD}, labels: {widget.key: $WORD}}
+";
     let mut world = World::empty("quiet-plans");
     world.start_manager();
     let mut project = Project::new(&world, COMPOSE);

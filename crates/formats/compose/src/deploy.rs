@@ -12,7 +12,10 @@ const MAX_PIDS: i64 = 4 << 20;
 pub(crate) fn translate(draft: &mut Draft<'_>) {
     let source = draft.source.clone();
     for (name, value) in source.text_map("deploy.labels") {
-        draft.spec.labels.entry(name).or_insert(value);
+        // Viewers read a service's labels, and Traefik's middlewares have password hashes and tokens.
+        if !name.to_ascii_lowercase().starts_with("traefik.http.middlewares.") {
+            draft.spec.labels.entry(name).or_insert(value);
+        }
     }
     draft.spec.resources = Some(resources(&source));
     let pids = source.integer("deploy.resources.limits.pids").or(source.integer("pids_limit"));

@@ -209,7 +209,11 @@ const BUILD: &[Row] = &[
 const DEPLOY: &[Row] = &[
     ("mode replicas", Translated, "`replicated`, `global` or `replicated-job`; `global-job` is refused"),
     ("endpoint_mode", Translated, "`vip` (default) or `dnsrr`"),
-    ("labels", Translated, "labels of the service; see also [Traefik](#labels-for-traefik)"),
+    (
+        "labels",
+        Translated,
+        "labels of the service, except for Traefik's middlewares; see also [Traefik](#labels-for-traefik)",
+    ),
     (
         "placement.constraints",
         Translated,

@@ -97,6 +97,13 @@ fn a_guarded_router_never_becomes_an_open_ingress() {
 }
 
 #[test]
+fn a_middlewares_passwords_are_no_labels_of_the_service() {
+    let translation = labelled(&["http.routers.a.middlewares=login", "HTTP.middlewares.login.basicauth.users=a:hash"]);
+    let labels = format!("{:?}", Vec::from_iter(specs(&translation)));
+    assert!(labels.contains("routers.a") && !labels.contains("a:hash"), "{labels}");
+}
+
+#[test]
 fn a_path_that_another_service_guards_is_not_opened() {
     let translation = accepted(&project(
         "services:
