@@ -43,9 +43,14 @@ fn incident_id(world: &World) -> String {
 fn a_logged_password_is_in_no_answer_notification_or_record() {
     let world = World::with_warren("masking");
     let webhook = Webhook::start("127.0.0.1");
-    for (name, options) in [("slack", "--type slack"), ("ntfy", "--type ntfy"), ("quiet", "--no-log-lines")] {
-        let _ =
-            world.warren_line(&format!("notifier create {name} {options} --url {}/{name}", webhook.url)).succeeded();
+    let with_token = webhook.url.replace("://", "://:token@");
+    for (name, options, server) in [
+        ("slack", "--type slack", &webhook.url),
+        ("ntfy", "--type ntfy", &with_token),
+        ("open-topic", "--type ntfy", &webhook.url),
+        ("quiet", "--no-log-lines", &webhook.url),
+    ] {
+        let _ = world.warren_line(&format!("notifier create {name} {options} --url {server}/{name}")).succeeded();
     }
     create_failing(&world, "default");
     let visitors = visit(80);
@@ -58,8 +63,10 @@ fn a_logged_password_is_in_no_answer_notification_or_record() {
     let sent = |path| Vec::from_iter(webhook.received(path).into_iter().map(|request| request.body)).join("\n");
     assert_no_trace(&until_told(|| sent("/ntfy"), &[QUOTED]));
     assert_no_trace(&until_told(|| sent("/slack"), &["(hidden)"]));
-    let quiet = until_told(|| sent("/quiet"), &["web fails"]);
-    assert!(!quiet.contains("cannot reach"), "{quiet}");
+    for path in ["/quiet", "/open-topic"] {
+        let told = until_told(|| sent(path), &["web fails"]);
+        assert!(!told.contains("cannot reach"), "{path}: {told}");
+    }
     assert_eq!(run("grep", &["-r", TRACES[0], &world.path("manager").display().to_string()]).code, 1);
     assert!(world.warren_line("service logs web").stderr.contains(PASSWORD), "the log itself stays as it is");
 

@@ -2,6 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
+use reqwest::Url;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, NotifierType, Severity, notifiers_server};
 use warren_spec::Stack;
@@ -22,14 +23,20 @@ const INTERVALS: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::f
 #[derive(Clone, Debug)]
 pub(super) struct NotifiersApi(pub(super) Context);
 
-fn selection(request: &v1::CreateNotifierRequest) -> Result<Selection, Invalid> {
+/// Whether a URL has neither of the ways to sign in to ntfy, so that its topic is open to all who know its name.
+fn is_anonymous(url: &Url) -> bool {
+    url.password().is_none() && !url.query_pairs().any(|(name, _)| name == "auth")
+}
+
+fn selection(request: &v1::CreateNotifierRequest, url: &Url) -> Result<Selection, Invalid> {
     let parse = |name: &String| name.parse::<Stack>().map_err(|invalid| Invalid::new("stacks", invalid.to_string()));
     let severity = match Severity::try_from(request.severity) {
         Ok(Severity::Unspecified) => Severity::Warning,
         known => known.map_err(|_| Invalid::new("severity", "must be info, warning or critical"))?,
     };
     let stacks = request.stacks.iter().map(parse).collect::<Result<_, _>>()?;
-    Ok(Selection { stacks, severity, omits_log_lines: request.no_log_lines })
+    let is_public = request.r#type() == NotifierType::Ntfy && is_anonymous(url);
+    Ok(Selection { stacks, severity, omits_log_lines: request.no_log_lines || is_public })
 }
 
 fn interval(request: &v1::CreateNotifierRequest) -> Result<Option<Duration>, Invalid> {
@@ -70,7 +77,7 @@ impl NotifiersApi {
             url: self.0.vault.seal_url(&id, url.as_str())?,
             host: url.host_str().unwrap_or_default().to_owned(),
             ca_certificates: request.ca_certificates.clone(),
-            selection: selection(request)?,
+            selection: selection(request, &url)?,
             interval: interval(request)?,
             ledger: Ledger::default(),
             id,
@@ -83,7 +90,7 @@ impl NotifiersApi {
         if state.schema() < SCHEMA_18 {
             return Err(Invalid::unsupported("notifier").into());
         }
-        if request.no_log_lines && state.schema() < SCHEMA_20 {
+        if notifier.selection.omits_log_lines && state.schema() < SCHEMA_20 {
             return Err(Invalid::unsupported("no_log_lines").into());
         }
         if state.notifiers().filter(|other| other.name != request.name).count() >= MAX_NOTIFIERS {
