@@ -337,7 +337,7 @@ impl Proxy {
             return misdirected("this host requires a client certificate: open a new connection for it");
         }
         check_connection(client.server_name.as_deref())?;
-        // `is_preflight` implies `cors`. Without that, a container would answer, perhaps with the protected page.
+        // `is_preflight` implies `cors`. Without `cors`, a container would answer a preflight, perhaps with the protected page.
         route.policy.admit(is_preflight, request.headers(), client.address(), &path).await?;
         // Before `forward_auth`: browsers send these requests without cookies.
         if let Some(cors) = route.policy.cors.as_ref().filter(|_| is_preflight) {
