@@ -18,9 +18,11 @@ use crate::{
 
 pub(crate) const TESTS: &str = "install::hosts::";
 
-/// What a server has before Warren is installed. containerd and the rest come with Warren's package.
+/// What a server has before Warren is installed. containerd and the rest come with Warren's package, except for what those
+/// recommend in turn, from `fuse` on: an emulated processor takes five minutes to install that.
 const PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,kmod,iproute2,procps,curl,apparmor,crun,openssh-server,\
-                        linux-image-cloud-amd64,initramfs-tools";
+                        linux-image-cloud-amd64,initramfs-tools,fuse,criu,python3-pycriu,\
+                        sphinx-rtd-theme-common,libjs-sphinxdoc";
 const CUSTOMIZE: &str = "xtask/src/hosts/customize.sh";
 
 /// Tests the programs that have been built, with further arguments for nextest.

@@ -19,7 +19,7 @@ use warren_tests::{Metrics, Output, Process, SshClient, World, find, run, until_
 const ADDRESS: &str = "198.51.100.1";
 const GATEWAY: &str = "198.51.100.254";
 /// The longest wait for anything on an emulated processor.
-const MAX_WAIT: Duration = Duration::from_secs(600);
+const MAX_WAIT: Duration = Duration::from_secs(1200);
 /// Without `norandmaps`, QEMU would translate a program again each time it is started.
 const PARAMETERS: &str = "root=/dev/vda rw console=ttyS0 quiet mitigations=off norandmaps init_on_alloc=0";
 
@@ -40,6 +40,8 @@ impl Server {
         // With a second processor, Linux 6.12 crashes in QEMU 7.2 at times.
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args("-machine q35 -cpu qemu64 -smp 1 -m 2000 -accel tcg -nographic".split(' '));
+        // Its clock counts 2 ns for each instruction, so its timeouts and idle work do not depend on this machine's speed.
+        qemu.args(["-icount", "shift=1"]);
         qemu.args(["-kernel", "vmlinuz", "-initrd", "initrd.img", "-append", PARAMETERS]);
         qemu.args(["-drive", "file=disk,if=virtio,format=raw,snapshot=on"]);
         qemu.args(["-nic", "tap,ifname=wire,script=no,downscript=no,model=virtio-net-pci"]);
