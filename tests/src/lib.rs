@@ -52,7 +52,7 @@ pub use metrics::{Metrics, Prometheus};
 pub use nat::Nat;
 pub use outside::{ExternalHost, start_second_agent, start_two_nodes, wait_both_ready};
 pub use ports::free_port;
-pub use process::{Process, find, find_program, tool, until, until_within, without_settings};
+pub use process::{Process, find, find_program, is_emulated, tool, until, until_within, without_settings};
 pub use registry::{Registry, RegistryOptions};
 pub use requests::{Outcome, Requests, Target};
 pub use scenario::run_scenario;

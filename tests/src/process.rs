@@ -117,9 +117,13 @@ impl Drop for Process {
 /// How long tests wait for what usually takes seconds. Other machines are several times slower, especially while other
 /// tests run, and emulated processors even more.
 fn time_limit() -> Duration {
-    // Set by `cargo xtask kernels`.
-    let is_emulated = env::var_os("EMULATED").is_some();
-    Duration::from_secs(if is_emulated { 300 } else { 120 })
+    Duration::from_secs(if is_emulated() { 300 } else { 120 })
+}
+
+/// Whether this runs in a virtual machine of `cargo xtask kernels` or `cargo xtask bench overlays`.
+#[must_use]
+pub fn is_emulated() -> bool {
+    env::var_os("EMULATED").is_some()
 }
 
 /// Waits until `check` returns a value, for at most two minutes, or five where processors are emulated.

@@ -10,20 +10,20 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     panic::resume_unwind,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
-use self::initramfs::Contents;
+use self::{initramfs::Contents, package::Package};
 use crate::{
     architecture::Architecture,
-    build_ebpf,
-    run::{install_missing, step, target, took},
+    build, build_ebpf,
+    run::{capture, cargo_for_tests, install_missing, step, target, took},
     setup::{self, Purpose},
 };
 
@@ -264,13 +264,20 @@ pub(crate) fn select(versions: &[impl AsRef<str>]) -> Result<Vec<&'static Kernel
     }
 }
 
-/// Builds the tests, downloads kernels, and boots them.
-pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, depth: Depth) -> Result<()> {
-    let directory = target().join("kernels").join(architecture.debian());
+fn directory(architecture: Architecture) -> PathBuf {
+    target().join("kernels").join(architecture.debian())
+}
+
+/// Downloads kernels, and returns each with its package and its initramfs.
+fn prepare(
+    kernels: Vec<&Kernel>,
+    architecture: Architecture,
+    contents: Contents,
+) -> Result<Vec<(&Kernel, Package, PathBuf)>> {
+    let directory = directory(architecture);
     fs::create_dir_all(&directory)?;
     install_missing(&[machine::emulator(architecture), ("cpio", "cpio"), ("strip", "binutils")])?;
-    let contents = if depth == Depth::Load { Contents::Minimal } else { Contents::Node };
-    if contents == Contents::Node {
+    if contents != Contents::Minimal {
         install_missing(&[("depmod", "kmod"), ("xz", "xz-utils"), ("mke2fs", "e2fsprogs")])?;
     }
     let programs = initramfs::programs_archive(architecture, contents, &directory)?;
@@ -279,13 +286,37 @@ pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, depth: Dep
         let package = package::fetch(kernel, architecture, &directory)?;
         let modules = match contents {
             Contents::Minimal => Vec::new(),
-            Contents::Node => fs::read(initramfs::modules_archive(&package)?)?,
+            Contents::Node | Contents::Bench(_) => fs::read(initramfs::modules_archive(&package)?)?,
         };
         let initramfs = directory.join(format!("{}.initramfs", kernel.version));
         // The kernel unpacks concatenated archives.
         fs::write(&initramfs, [fs::read(&programs)?, modules].concat())?;
         machines.push((kernel, package, initramfs));
     }
+    Ok(machines)
+}
+
+/// Runs a section of the benchmark with Linux 6.1 on one emulated processor, and prints its results. Warren's programs are
+/// those of the tests, so it suits only what the kernel does for them.
+pub(crate) fn measure(section: &'static str) -> Result<()> {
+    step("building the programs", &mut build::select(cargo_for_tests(), "dev", initramfs::BENCH))?;
+    let (_, package, initramfs) = prepare(select(&["6.1"])?, Architecture::HOST, Contents::Bench(section))?.remove(0);
+
+    println!("==> measuring in QEMU");
+    let mut qemu = machine::command(Architecture::HOST, 1, &package.image, &initramfs, "");
+    // Its clock counts 2 ns for each instruction, so the figures do not depend on this machine's speed or load.
+    let console = capture(qemu.args(["-icount", "shift=1"]))?;
+    // The firmware leaves escape sequences before the first line.
+    println!("{}", &console[console.find(STARTED).unwrap_or(0)..]);
+    ensure!(console.contains(initramfs::MEASURED), "{section} was not measured");
+    Ok(())
+}
+
+/// Builds the tests, downloads kernels, and boots them.
+pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, depth: Depth) -> Result<()> {
+    let contents = if depth == Depth::Load { Contents::Minimal } else { Contents::Node };
+    let machines = prepare(kernels, architecture, contents)?;
+    let directory = directory(architecture);
     let mut rows = Vec::new();
     for machine in &machines {
         let kernel = machine.0;

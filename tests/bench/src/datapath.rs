@@ -1,6 +1,8 @@
 //! Benchmark of what each packet of an application pays for Warren's rules and probes.
 
+mod bare;
 mod load;
+pub(crate) mod overlays;
 mod routes;
 
 use self::{
@@ -42,6 +44,14 @@ struct Paired {
     quartiles: [f64; 3],
 }
 
+impl Paired {
+    /// Returns their rate, the median of the ratios, and its quartiles.
+    fn cells(&self) -> [String; 3] {
+        let [low, middle, high] = self.quartiles;
+        [per_second(self.their_rate), format!("{middle:.2}"), format!("{low:.2} to {high:.2}")]
+    }
+}
+
 fn measure() -> Report {
     let mut theirs = Routes::of_alternatives();
     let mut own = Routes::of_warren();
@@ -56,15 +66,8 @@ fn measure() -> Report {
     let columns = ["", "their rate", "Warren's ratio", "quartiles", "with 1000 services", "against 2"];
     let mut rates = Table::new("datapath", &format!("median of {PAIRS} pairs"), &columns);
     for (at, (few, many)) in few.iter().zip(&many).enumerate() {
-        let [low, middle, high] = few.quartiles;
-        let cells = [
-            LOADS[at % LOADS.len()].0.to_owned(),
-            per_second(few.their_rate),
-            format!("{middle:.2}"),
-            format!("{low:.2} to {high:.2}"),
-            format!("{:.2}", many.quartiles[1]),
-            ratio(many.quartiles[1], middle),
-        ];
+        let with_many = [format!("{:.2}", many.quartiles[1]), ratio(many.quartiles[1], few.quartiles[1])];
+        let cells = [LOADS[at % LOADS.len()].0.to_owned()].into_iter().chain(few.cells()).chain(with_many);
         rates.row(if at % LOADS.len() == 0 { PATHS[at / LOADS.len()] } else { "" }, cells);
     }
     let [local, filtered, remote] = [0, 1, 3].map(|path| few[path * LOADS.len()].quartiles[1]);

@@ -75,8 +75,8 @@ const SECTIONS: &[Section] = &[
     ui::SECTION,
 ];
 
-/// These take half an hour or more each, and run only by name.
-const LONG_SECTIONS: &[Section] = &[diagnosis::SECTION, diagnosis::HEALTHY];
+/// These take a quarter of an hour or more each, and run only by name.
+const LONG_SECTIONS: &[Section] = &[diagnosis::SECTION, diagnosis::HEALTHY, datapath::overlays::SECTION];
 
 /// Followed by a section's name and the file for its report, it makes this program that section's process.
 const CHILD_FLAG: &str = "--child";

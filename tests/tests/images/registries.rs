@@ -358,7 +358,7 @@ fn unused_pulled_images_give_way_on_a_small_disk() {
 #[test]
 #[ignore = "a kernel with AppArmor is needed: `cargo xtask kernels` has some"]
 fn apparmor_confines_containers_if_its_parser_is_installed() {
-    assert!(std::env::var_os("EMULATED").is_some(), "it changes the machine's programs and AppArmor policy");
+    assert!(warren_tests::is_emulated(), "it changes the machine's programs and AppArmor policy");
     let world = World::with_warren("apparmor");
     // Earlier tests may have loaded it.
     let unload = || fs::write("/sys/kernel/security/apparmor/.remove", "warren-default");

@@ -17,6 +17,8 @@ use crate::{
     system::System,
 };
 
+/// The benchmark, and those of Warren's programs that it starts in a virtual machine.
+pub(super) const BENCH: [&str; 4] = ["warren", "warren-agent", "warren-bench", "warren-manager"];
 const BUSYBOX: (&str, &str) = ("busybox", "busybox-static");
 /// Programs from Debian that a node and the tests need, with their packages.
 const PROGRAMS: [(&str, &str); 17] = [
@@ -37,6 +39,15 @@ const PROGRAMS: [(&str, &str); 17] = [
     ("rpc.nfsd", "nfs-kernel-server"),
     ("rpc.mountd", "nfs-kernel-server"),
     ("exportfs", "nfs-kernel-server"),
+];
+/// The further programs of the benchmark.
+const BENCH_PROGRAMS: [(&str, &str); 6] = [
+    ("curl", "curl"),
+    ("nginx", "nginx"),
+    ("taskset", "util-linux"),
+    ("timeout", "coreutils"),
+    ("wg", "wireguard-tools"),
+    ("wrk", "wrk"),
 ];
 const APPLETS: [&str; 13] = [
     "sh",
@@ -87,28 +98,33 @@ const MODULES: [&str; 28] = [
     "nfsd",
 ];
 
-/// What an initramfs has besides the tests.
+/// What an initramfs has besides the tests or the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
     /// Only busybox, which is enough to load the eBPF programs.
     Minimal,
     /// Warren, and the programs and kernel modules that a node and its tests need.
     Node,
+    /// What `Node` has, but the benchmark in place of the tests. The machine runs the section with this name.
+    Bench(&'static str),
 }
+
+/// What a machine prints when the benchmark has succeeded.
+pub(super) const MEASURED: &str = "MEASURED";
 
 /// Builds the archive shared by all kernels: Debian's programs, Warren, the tests, and the libraries they need.
 pub(super) fn programs_archive(architecture: Architecture, contents: Contents, directory: &Path) -> Result<PathBuf> {
     let (packaged, own): (&[_], &[_]) = match contents {
         Contents::Minimal => (&[BUSYBOX], &[]),
         Contents::Node => (&PROGRAMS, &["warren", "warren-agent", "warren-manager"]),
+        Contents::Bench(_) => (&[&PROGRAMS[..], &BENCH_PROGRAMS].concat(), &BENCH),
     };
-    let tests = build_tests(architecture)?;
     let system = System::with(architecture, "node", packaged)?;
     let root = directory.join("root");
     if root.exists() {
         fs::remove_dir_all(&root)?;
     }
-    for path in ["bin", "t/deps", "proc", "sys", "dev", "tmp", "run", "var", "new"] {
+    for path in ["bin", "t/deps", "proc", "sys", "dev", "tmp", "run", "var/lib/nginx", "new"] {
         fs::create_dir_all(root.join(path))?;
     }
     let mut programs = Vec::new();
@@ -122,7 +138,7 @@ pub(super) fn programs_archive(architecture: Architecture, contents: Contents, d
         programs.push(found);
     }
     fs::create_dir_all(root.join("etc"))?;
-    if contents == Contents::Node {
+    if contents != Contents::Minimal {
         // The NFS server's programs need this file to use the network.
         fs::copy(system.root.join("etc/netconfig"), root.join("etc/netconfig"))
             .context("netconfig, of libtirpc-common, is missing")?;
@@ -138,27 +154,16 @@ pub(super) fn programs_archive(architecture: Architecture, contents: Contents, d
     for applet in APPLETS {
         symlink("busybox", root.join("bin").join(applet))?;
     }
-    strip(architecture, &tests, &root.join("t/deps").join(TESTS))?;
-    programs.push(tests);
-    let mut script = String::from(SECOND);
-    script.push_str("read -r told < /proc/cmdline\ncase \"$told\" in\n");
-    for boot in BOOTS {
-        script.push_str(&format!("*{}*)\n", boot.parameter));
-        for suite in boot.suites {
-            let name = suite.name;
-            let tests = match suite.tests {
-                Tests::Except(tests) => {
-                    let skipped: String = tests.iter().map(|test| format!(" --skip {test}")).collect();
-                    format!("{name}::{skipped}")
-                }
-                Tests::Only(tests) => format!("--include-ignored {}", tests.join(" ")),
-            };
-            script.push_str(&format!("/t/deps/{TESTS} --test-threads 1 {tests} && echo 'PASSED {name}'\n"));
-        }
-        script.push_str(";;\n");
-    }
+    let work = if let Contents::Bench(section) = contents {
+        format!("/t/warren-bench {section} && echo {MEASURED}\n")
+    } else {
+        let tests = build_tests(architecture)?;
+        strip(architecture, &tests, &root.join("t/deps").join(TESTS))?;
+        programs.push(tests);
+        tests_of_boots()
+    };
     // Powers off without syncing, like a power failure.
-    script.push_str("esac\npoweroff -nf\n");
+    let script = format!("{SECOND}{work}poweroff -nf\n");
     for binary in own {
         let built = architecture.programs("dev").join(binary);
         strip(architecture, &built, &root.join("t").join(binary))?;
@@ -179,6 +184,27 @@ pub(super) fn programs_archive(architecture: Architecture, contents: Contents, d
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     }
     pack(&root, &directory.join("programs.cpio"))
+}
+
+/// Returns the script that runs the tests of the boot which the kernel's parameters name.
+fn tests_of_boots() -> String {
+    let mut script = String::from("read -r told < /proc/cmdline\ncase \"$told\" in\n");
+    for boot in BOOTS {
+        script.push_str(&format!("*{}*)\n", boot.parameter));
+        for suite in boot.suites {
+            let name = suite.name;
+            let tests = match suite.tests {
+                Tests::Except(tests) => {
+                    let skipped: String = tests.iter().map(|test| format!(" --skip {test}")).collect();
+                    format!("{name}::{skipped}")
+                }
+                Tests::Only(tests) => format!("--include-ignored {}", tests.join(" ")),
+            };
+            script.push_str(&format!("/t/deps/{TESTS} --test-threads 1 {tests} && echo 'PASSED {name}'\n"));
+        }
+        script.push_str(";;\n");
+    }
+    script + "esac\n"
 }
 
 /// Builds the archive of a kernel's modules, numbered in load order.

@@ -2,11 +2,10 @@
 
 use std::{fs, path::Path, process::Command};
 
-use warren_tests::{Output, Process, Workload, run, until};
+use warren_tests::{Output, Process, Workload, is_emulated, run, until};
 
 const CORE: &str = "0";
-const BULK_BYTES: u64 = 256 << 20;
-const NGINX: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} \
+const NGINX: &str = "daemon off; master_process off; user root; pid nginx.pid; error_log stderr; events {} \
                      http { access_log off; keepalive_requests 10000000; sendfile on; \
                      server { listen 8000; root .; location = / { return 200 ok; } } }";
 
@@ -32,7 +31,8 @@ pub(super) struct Shares {
 /// Starts nginx with the network and the cgroup of a process.
 pub(super) fn serve(pid: u32, directory: &Path) -> Process {
     fs::write(directory.join("nginx.conf"), NGINX).expect("writable");
-    fs::File::create(directory.join("bulk")).and_then(|file| file.set_len(BULK_BYTES)).expect("writable");
+    let bulk_bytes = if is_emulated() { 4 << 20 } else { 256 << 20 };
+    fs::File::create(directory.join("bulk")).and_then(|file| file.set_len(bulk_bytes)).expect("writable");
     let mut nginx = Command::new("taskset");
     nginx.args(["-c", CORE, "nginx", "-c", "nginx.conf", "-p"]).arg(directory);
     Workload::of(&pid.to_string()).run(|| Process::start("nginx", &mut nginx, directory))

@@ -1,12 +1,14 @@
 //! The paths to nginx under Warren, and on machines without it.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use warren_tests::{Cli as _, Docker, Inside, Process, Site, World, image_name, run, until, until_within};
+use warren_spec::Overlay;
+use warren_tests::{Cli as _, Docker, Inside, Process, Site, World, image_name, run, until_within};
 
-use super::load::{Route, serve};
+use super::{
+    bare,
+    load::{Route, serve},
+};
 use crate::simulated::{MAX_WAIT, fleet, named_runtime};
 
 const STACKS: usize = 100;
@@ -57,7 +59,7 @@ impl Routes {
         let only_first = "echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables
                           ip link set filtered type bridge nf_call_iptables 1";
         let _ = site.inside(0, || run("sh", &["-ec", only_first])).succeeded();
-        let [near, far] = [1, 2].map(|at| behind_vxlan(&site, at, 3 - at));
+        let [near, far] = [1, 2].map(|at| bare::behind(Overlay::Vxlan, &site, at, 3 - at));
 
         let servers = [server, plain_server, far.id()].into_iter().zip(&site.machines);
         let mut processes = Vec::from_iter(servers.map(|(pid, machine)| serve(pid, machine.directory.path())));
@@ -65,7 +67,7 @@ impl Routes {
             Route::new(&plain_client, "172.30.1.2"),
             Route::new(&client, "172.30.0.2"),
             Route::new(&"thread-self", site.address(0)),
-            Route::new(&near.id(), "10.0.2.2"),
+            Route::new(&near.id(), &bare::address(2)),
         ];
         processes.extend([near, far]);
         Self { by_path, processes, _docker: Some(docker), simulated: None, site }
@@ -128,7 +130,7 @@ impl Routes {
     }
 }
 
-fn virtual_address(world: &World, service: &str) -> String {
+pub(super) fn virtual_address(world: &World, service: &str) -> String {
     let shown = world.warren_line(&format!("service inspect {service} --format json")).succeeded();
     let shown: Value = serde_json::from_str(&shown).expect("JSON");
     shown["virtualAddresses"][0].as_str().expect("an address").to_owned()
@@ -143,28 +145,4 @@ fn docker_pair(docker: &Docker, network: &str, prefix: &str, server_options: &st
             call(format!("run --detach --stop-signal=KILL --network={network} {options} {} sleep 86400", image_name()));
         call(format!("inspect --format={{{{.State.Pid}}}} {id}")).trim().parse().expect("a pid")
     })
-}
-
-/// Starts a process in a network namespace with the address 10.0.`at`.2. Its machine routes to that of `other` over
-/// VXLAN, without rules or connection tracking.
-fn behind_vxlan(site: &Site, at: usize, other: usize) -> Process {
-    let mut unshare = Command::new("unshare");
-    let process =
-        Process::start("sleep", unshare.args(["--net", "sleep", "86400"]), site.machines[at].directory.path());
-    let pid = process.id();
-    until("it has its namespace", || std::fs::read(format!("/proc/{pid}/comm")).ok().filter(|name| name == b"sleep\n"));
-    let script = format!(
-        "echo 1 >/proc/sys/net/ipv4/ip_forward
-         ip link add tunnel mtu 1450 up type vxlan id 1 dstport 4789 nolearning remote {remote}
-         ip address add 10.0.0.{at}/24 dev tunnel
-         ip route add 10.0.{other}.0/24 via 10.0.0.{other}
-         ip link add inner mtu 1450 up type veth peer eth0 mtu 1450 netns {pid}
-         ip address add 10.0.{at}.1/24 dev inner
-         nsenter --net --target {pid} sh -ec 'ip link set eth0 up
-             ip address add 10.0.{at}.2/24 dev eth0
-             ip route add default via 10.0.{at}.1'",
-        remote = site.address(other),
-    );
-    let _ = site.inside(at, || run("sh", &["-ec", &script])).succeeded();
-    process
 }
