@@ -10,7 +10,7 @@ use std::{
     net::{Shutdown, TcpStream},
     path::{Path, PathBuf},
     process::Command,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use warren_tests::{Metrics, Output, Process, SshClient, World, find, run, until_within};
@@ -106,6 +106,8 @@ impl Server {
     fn init_through_ssh(&self, package: &Path) {
         let client = SshClient::new(&self.world);
         self.write("/root/.ssh/authorized_keys", client.public_key());
+        // Its clock has fallen behind while it was busy, and the command would refuse such a machine.
+        self.run(&format!("date --set @{}", UNIX_EPOCH.elapsed().expect("it is later").as_secs()));
         let mut warren = client.warren();
         warren
             .args(["cluster", "init", "--ssh", &format!("root@{ADDRESS}"), "--timeout", "300s", "--package"])
