@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use warren_tests::{Cli as _, Server, World, until};
+use warren_tests::{Cli as _, Inside, Server, World, until};
 
 fn start(world: &World, replicas: u32, more: &'static str) -> Server {
     let server = Server { more, delay_ms: 100, ..Server::new(replicas) };
@@ -60,6 +60,21 @@ fn an_update_that_stays_pending_is_rolled_back_at_its_deadline() {
     until("the rollback has ended", || is_in_phase(&world, &server, "SUCCEEDED"));
     assert_eq!(ready(&world.containers("api"), "3"), before);
     assert_eq!(events(&world), ["started", "failed", "rolled_back", "started", "succeeded"]);
+}
+
+#[test]
+fn a_constraint_that_no_node_meets_leaves_the_only_container_serving() {
+    let world = World::with_warren("constraint-typo");
+    let _ = world.warren_line("volume create data").succeeded();
+    let rolls_back = ["--on-failure=rollback", "--progress-deadline=3s"];
+    world.create("web", 1, &[&["--mount=data:/data", "--init"], &rolls_back[..]].concat(), "sleep 600");
+    let before = Inside::only(&world, "web").pid;
+
+    for typo in ["node.hostname==node-11", "node.labels.zone==eu"] {
+        let why = world.warren_line(&format!("service update web --constraint {typo} --wait --timeout 30")).failed(1);
+        assert!(why.contains("rolled back: no progress") && why.contains(typo), "{why}");
+        assert_eq!(Inside::only(&world, "web").pid, before);
+    }
 }
 
 #[test]

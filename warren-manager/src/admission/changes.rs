@@ -6,7 +6,7 @@ use warren_telemetry::signals;
 use crate::{
     admission::Admission,
     ids::ServiceId,
-    state::{Change, Expected, Service, ServiceSpec, TRACES},
+    state::{Change, Expected, Mode, Service, ServiceSpec, TRACES},
 };
 
 /// Returns the `traceparent` of the current call, so that the start of the service's containers is part of its
@@ -35,9 +35,11 @@ pub(crate) fn create(admission: &Admission, stack: Stack, spec: ServiceSpec) -> 
 
 /// Returns the change that replaces a service's spec.
 pub(crate) fn update(admission: &Admission, known: &Service, spec: ServiceSpec, version: u64, restart: bool) -> Change {
+    let is_deployment =
+        restart || known.spec.must_replace_containers(&spec) || excludes_serving_nodes(admission, known, &spec);
     let service = Service {
         updated_at: admission.environment.now(),
-        generation: known.generation + u64::from(restart || known.spec.must_replace_containers(&spec)),
+        generation: known.generation + u64::from(is_deployment),
         trace: trace(admission),
         spec,
         ..Service::clone(known)
@@ -46,4 +48,22 @@ pub(crate) fn update(admission: &Admission, known: &Service, spec: ServiceSpec, 
     // overwritten.
     let expected = if version == 0 { known.version } else { version };
     Change::PutService { service: Box::new(service), expected: Expected::Version(expected) }
+}
+
+/// Whether new constraints exclude every node on which the replicas of a service serve. Outside a deployment these would
+/// leave as in a drain, even if their successors can run nowhere.
+fn excludes_serving_nodes(admission: &Admission, known: &Service, spec: &ServiceSpec) -> bool {
+    if spec.constraints == known.spec.constraints || matches!(spec.mode, Mode::Global | Mode::Job) {
+        return false;
+    }
+    let state = admission.store.view();
+    let mut serves_somewhere = false;
+    for container in state.containers_of(&known.id).filter(|container| container.status.serves()) {
+        let Some(node) = container.node.as_ref().and_then(|id| state.node(id)) else { continue };
+        if spec.constraints.iter().all(|constraint| constraint.allows(node)) {
+            return false;
+        }
+        serves_somewhere |= admission.liveness.health(&node.id).is_reachable();
+    }
+    serves_somewhere
 }
