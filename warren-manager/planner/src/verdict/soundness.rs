@@ -92,6 +92,12 @@ impl Soundness {
         latest.failures >= f64::from(SEVERAL) && latest.share() >= NEARLY_ALL && !is_forgotten
     }
 
+    /// Whether the new cohort has had requests, and each has failed. However few they are, the next ones are worth a wait.
+    pub(super) fn has_new_only_failed(&self) -> bool {
+        let latest = self.latest_counts();
+        latest.count > 0.0 && latest.failures >= latest.count
+    }
+
     /// Whether the new cohort looks broken beside the old one as it was before, proven or not.
     pub(super) fn differs_from_before(&self) -> bool {
         self.latest_counts().exceeds_markedly(self.before)

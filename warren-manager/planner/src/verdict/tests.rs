@@ -320,6 +320,15 @@ fn failures_that_began_with_a_change_of_the_stack_excuse_nothing_once_that_is_ov
 }
 
 #[test]
+fn a_release_is_suspect_until_one_of_its_first_requests_succeeds() {
+    let mut simulation = Simulation::new(REQUESTS, GOOD);
+    simulation.run(1, IDLE, (1, 1));
+    assert!(simulation.evidence.is_suspect());
+    simulation.run(1, IDLE, (1, 0));
+    assert!(!simulation.evidence.is_suspect());
+}
+
+#[test]
 fn a_few_failures_are_forgotten_only_if_all_were_in_the_warm_up() {
     for (pause, is_failing) in [(1, false), (10, true)] {
         let mut simulation = Simulation::new(REQUESTS, GOOD);
