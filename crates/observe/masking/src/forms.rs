@@ -90,7 +90,11 @@ pub(crate) fn placed_passwords_in(file: &[u8]) -> impl Iterator<Item = Range<usi
 
 /// Whether an environment variable is a secret as a whole. `PASSWORD_FILE` and `ALLOW_EMPTY_PASSWORD=yes` are not.
 pub(crate) fn is_secret_variable(name: &str, value: &[u8]) -> bool {
-    static NAME: LazyLock<Regex> = LazyLock::new(|| compile(&format!("(?:{PASSWORD}|{OTHER}|key_base|salt)$")));
+    static NAME: LazyLock<Regex> =
+        LazyLock::new(|| compile(&format!("(?:{PASSWORD}|{OTHER}|key_base|salt|webhook(?:_ur[il])?)$")));
+    /// `STRIPE_KEY` is a credential, and `SORT_KEY=name` is not.
+    const SHORTEST_KEY: usize = 16;
+    let is_key = name.to_ascii_uppercase().ends_with("_KEY") && value.len() >= SHORTEST_KEY && !value.starts_with(b"/");
     // `PWD` is the working directory.
-    name != "PWD" && NAME.is_match(name.as_bytes()) && !HARMLESS.is_match(value)
+    is_key || (name != "PWD" && NAME.is_match(name.as_bytes()) && !HARMLESS.is_match(value))
 }

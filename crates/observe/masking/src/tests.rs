@@ -118,8 +118,12 @@ fn variables_are_secrets_by_their_names_or_forms() {
         ("DB_PASSWORD", "two words"),
         ("DB_PASSWORD_FILE", "/run/secrets/db"),
         ("PWD", "/srv"),
+        ("CHAT_WEBHOOK_URL", "https://a.org/x9"),
+        ("MAILER_KEY", "0123456789abcdef"),
+        ("SORT_KEY", "name"),
+        ("TLS_KEY", "/etc/ssl/private/site.pem"),
     ];
-    assert_eq!(secrets_in_env(env), [&b"hunter2"[..], b"two words"]);
+    assert_eq!(secrets_in_env(env), [&b"hunter2"[..], b"two words", b"https://a.org/x9", b"0123456789abcdef"]);
 }
 
 #[test]
