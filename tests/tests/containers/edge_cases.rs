@@ -6,8 +6,11 @@ use std::{
 };
 
 use warren_tests::{
-    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, Process, World, image_name, run, until, until_within,
+    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, Process, Registry, RegistryOptions, World, image_name, run, until,
+    until_within,
 };
+
+use crate::{compose::Project, stacks::application::push_images};
 
 /// Number of processes on this machine with this command line.
 fn count(command: &str) -> usize {
@@ -62,6 +65,39 @@ fn health_checks_leave_no_processes_behind() {
     drop(exec);
     let _ = world.warren(&["service", "rm", "waits", "nested", "leaves", "daemon", "--wait"]).succeeded();
     assert_eq!(sleeps(), [0, 0, 0, 0]);
+}
+
+#[test]
+fn commands_and_health_checks_that_leave_processes_do_not_crash_postgresql() {
+    const COMPOSE: &str = r#"
+services:
+  db:
+    image: ${REGISTRY}/postgres:15
+    secrets: [db-password]
+    healthcheck:
+      test: "pg_isready -h localhost && if rm /data/hang; then sleep 4 | cat; fi"
+      interval: 1s
+      timeout: 2s
+      start_period: 2m
+secrets: {db-password: {environment: PASSWORD}}
+"#;
+    let mut world = World::with_containerd("postgresql-first");
+    let registry = Registry::start(&world, "registry", RegistryOptions::default());
+    push_images(&world, &registry);
+    registry.start_warren(&mut world);
+    let project = Project::new(&world, COMPOSE);
+    project.write(".env", format!("REGISTRY={}\nPASSWORD=staple\n", registry.host));
+    let _ = project.compose("up --wait").succeeded();
+
+    let in_db = |script: &str| world.warren(&["container", "exec", "shop/db-1", "--", "sh", "-c", script]);
+    for script in ["sleep 2 >/dev/null 2>&1 &", "timeout 3 true", "touch /data/hang"] {
+        let _ = in_db(script).succeeded();
+    }
+    let is_over = "[ ! -e /data/hang ] && ! pidof sleep cat timeout && pg_isready -h localhost";
+    until("all have ended", || (in_db(is_over).code == 0).then_some(()));
+    let log = project.compose("logs db");
+    let log = log.stdout + &log.stderr;
+    assert!(log.contains("ready to accept") && !log.contains("terminated by signal"), "{log}");
 }
 
 #[test]

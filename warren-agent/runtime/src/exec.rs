@@ -288,6 +288,11 @@ impl RunningCommand {
     /// Only kills processes in the container's cgroup, even if process ids were reused.
     fn kill_all(self, mark: &str) {
         const ROUNDS: usize = 20;
+        // Orphans become children of the first process. PostgreSQL takes any child that a signal ends for a crashed backend,
+        // and drops all its clients to recover.
+        if is_postgresql(self.first) {
+            return;
+        }
         for _ in 0..ROUNDS {
             let all = processes_with(self.first).into_iter().filter(|id| *id != self.first);
             let all: Vec<_> = all.filter_map(|id| Some((id, Lineage::of(id)?))).collect();
@@ -312,6 +317,10 @@ impl RunningCommand {
             std::thread::sleep(Duration::from_millis(10));
         }
     }
+}
+
+fn is_postgresql(pid: u32) -> bool {
+    std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| matches!(&name[..], b"postgres\n" | b"postmaster\n"))
 }
 
 /// Whether a process was started with this environment variable.
