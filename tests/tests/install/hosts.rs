@@ -106,8 +106,8 @@ impl Server {
     fn init_through_ssh(&self, package: &Path) {
         let client = SshClient::new(&self.world);
         self.write("/root/.ssh/authorized_keys", client.public_key());
-        // Its clock has fallen behind while it was busy, and the command would refuse such a machine.
-        self.run(&format!("date --set @{}", UNIX_EPOCH.elapsed().expect("it is later").as_secs()));
+        // Its clock falls behind while it is busy, also from here on, and the command tolerates 10 s either way.
+        self.run(&format!("date --set @{}", UNIX_EPOCH.elapsed().expect("it is later").as_secs() + 10));
         let mut warren = client.warren();
         warren
             .args(["cluster", "init", "--ssh", &format!("root@{ADDRESS}"), "--timeout", "300s", "--package"])
