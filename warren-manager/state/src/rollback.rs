@@ -27,8 +27,8 @@ pub struct Rollback {
 }
 
 impl ServiceSpec {
-    /// Restricts the ports to loopback that `current` has there: a rollback must not open them again.
-    pub fn keep_on_loopback(&mut self, current: &Self) {
+    /// Closes the ports that `current` has on loopback, or declares without publishing: a rollback must not open them again.
+    pub fn keep_ports_closed(&mut self, current: &Self) {
         for port in self.ports.iter_mut().filter(|port| port.host_port != 0) {
             // A container's port may be published twice: on loopback, and to all.
             if current.is_public(port) {
@@ -36,8 +36,19 @@ impl ServiceSpec {
             }
             if let Some(address) = current.loopback_address(port) {
                 address.clone_into(&mut port.host_ip);
+            } else if let Some(declared) = current.unpublished(port) {
+                port.clone_from(declared);
             }
         }
+        self.ports.dedup();
+    }
+
+    /// Returns this spec's declaration of the same container port, unless it publishes that at any host port.
+    fn unpublished(&self, port: &v1::Port) -> Option<&v1::Port> {
+        let is_same =
+            |own: &&v1::Port| own.container_port == port.container_port && protocol_name(own) == protocol_name(port);
+        let is_published = self.ports.iter().filter(is_same).any(|own| own.host_port != 0);
+        if is_published { None } else { self.ports.iter().find(is_same) }
     }
 
     /// Whether this spec publishes the same container port at the same host port, to all addresses.
@@ -69,7 +80,7 @@ impl State {
             let earlier = self.value_in(to, kind, mount).map(|it| it.sequence).filter(|it| Some(*it) != current);
             mount.version = earlier.unwrap_or(0);
         }
-        spec.keep_on_loopback(&service.spec);
+        spec.keep_ports_closed(&service.spec);
         spec
     }
 

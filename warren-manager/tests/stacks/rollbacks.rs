@@ -304,6 +304,19 @@ async fn a_port_on_loopback_stays_there_when_its_service_or_stack_is_rolled_back
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rollback_does_not_publish_a_port_that_is_only_declared_now() {
+    let manager = Manager::current().await;
+    let published = json!([{"containerPort": 80, "hostPort": 8080}, {"containerPort": 80, "hostPort": 8081}]);
+    for (ports, mode) in [(published, "old"), (json!([{"containerPort": 80}]), "new")] {
+        manager.apply("", &[service_with("web", json!({"ports": ports, "container": {"env": {"MODE": mode}}}))]).await;
+    }
+    manager.undo_stack(1).await.expect("rolled back");
+    let web = manager.stored("web");
+    assert_eq!(web.spec.container.env["MODE"], "old");
+    assert_eq!(Vec::from_iter(web.spec.ports.iter().map(|port| port.host_port)), [0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rollback_leaves_a_port_public_that_is_also_on_loopback() {
     let manager = Manager::current().await;
     for own in [9000, 9001] {

@@ -49,7 +49,7 @@ const BENCH_PROGRAMS: [(&str, &str); 6] = [
     ("wg", "wireguard-tools"),
     ("wrk", "wrk"),
 ];
-const APPLETS: [&str; 13] = [
+const APPLETS: [&str; 14] = [
     "sh",
     "mount",
     "mkdir",
@@ -63,16 +63,18 @@ const APPLETS: [&str; 13] = [
     "tail",
     "echo",
     "umount",
+    "true",
 ];
 
 /// Kernel modules for a node's file systems, links and nftables rules, and for an NFS server. They are loaded at boot,
 /// because there is no modprobe that the kernel could call on demand.
-const MODULES: [&str; 28] = [
+const MODULES: [&str; 29] = [
     "virtio_pci",
     "virtio_blk",
     "ext4",
     "overlay",
     "veth",
+    "bridge",
     "sch_ingress",
     "cls_bpf",
     "vxlan",

@@ -200,7 +200,7 @@ impl Planner<'_> {
         // The history has the stack as an `up` found it, perhaps stopped. A rollback must not take it down.
         spec.stopped &= known.is_some_and(|known| known.spec.stopped);
         if let Some(known) = known {
-            spec.keep_on_loopback(&known.spec);
+            spec.keep_ports_closed(&known.spec);
         }
         if known.is_none_or(|known| known.spec != spec) {
             // The manager's policy may have become stricter.
