@@ -106,11 +106,11 @@ pub(crate) async fn ready(
         return Ok(());
     }
     let limit = if wait.timeout.is_default { Limit::SinceProgress } else { Limit::Total };
-    reachable(client, services, Some(limit(wait.timeout.value)), wait.stable).await
+    ready_and_listening(client, services, Some(limit(wait.timeout.value)), wait.stable).await
 }
 
 /// Waits until services are ready, and fails unless they then listen where their visitors are sent.
-pub(crate) async fn reachable(
+pub(crate) async fn ready_and_listening(
     client: &ClientArguments,
     services: Vec<v1::Service>,
     limit: Option<Limit>,

@@ -116,10 +116,10 @@ fn conclude(service: &v1::Service, asked: &v1::Service) -> Result<(), Error> {
     if deployment::is_worse(latest) {
         let had_ended =
             asked.deployment.as_ref().is_some_and(|it| it.to_revision == latest.to_revision && it.ended_at.is_some());
-        // With another action, a worse deployment goes on only if an operator accepts it.
         let action = failure_action(&update_config.clone().unwrap_or_default(), latest.strategy());
-        let goes_on_unasked = action == v1::FailureAction::Continue;
-        if !had_ended && goes_on_unasked {
+        // With any action but `continue`, a worse deployment has come this far only because an operator has accepted it.
+        let is_accepted = action != v1::FailureAction::Continue;
+        if !had_ended && !is_accepted {
             return Err(Error::Worse(line));
         }
         output::warn(&line);

@@ -63,6 +63,7 @@ fn excludes_serving_nodes(admission: &Admission, known: &Service, spec: &Service
         if spec.constraints.iter().all(|constraint| constraint.allows(node)) {
             return false;
         }
+        // A container on a lost node is not worth keeping, and a deployment might time out during the restore of its data.
         serves_somewhere |= admission.liveness.health(&node.id).is_reachable();
     }
     serves_somewhere

@@ -1,6 +1,6 @@
 //! Rollbacks of services. A rollback is a new revision with earlier content, and keeps the containers that still run it.
 
-use std::{collections::BTreeSet, iter, sync::Arc};
+use std::{collections::BTreeSet, iter, mem, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
@@ -40,7 +40,13 @@ impl ServiceSpec {
                 port.clone_from(declared);
             }
         }
-        self.ports.dedup();
+
+        // Several host ports may have led to one container port.
+        for port in mem::take(&mut self.ports) {
+            if !self.ports.contains(&port) {
+                self.ports.push(port);
+            }
+        }
     }
 
     /// Returns this spec's declaration of the same container port, unless it publishes that at any host port.

@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     objects::service,
     options::complete,
-    waiting::{Seconds, SecondsParser, ended, reachable, rollouts::Limit},
+    waiting::{Seconds, SecondsParser, ended, ready_and_listening, rollouts::Limit},
 };
 
 /// Condition to wait for.
@@ -51,7 +51,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let timeout = arguments.timeout.map(Duration::from_secs);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     match until {
-        Until::Ready => reachable(client, vec![service], timeout.map(Limit::Total), arguments.stable).await,
+        Until::Ready => ready_and_listening(client, vec![service], timeout.map(Limit::Total), arguments.stable).await,
         Until::Ended => ended(client, service, deadline, arguments.timeout.unwrap_or_default()).await,
     }
 }

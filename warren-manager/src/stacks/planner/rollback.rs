@@ -62,7 +62,8 @@ impl Planner<'_> {
         }
         let mut unneeded = Vec::new();
         for name in added {
-            match self.known(&name).and_then(|object| guards::restored_service_behind(object, &objects)) {
+            let Some(object) = self.known(&name) else { continue };
+            match guards::restored_service_behind(object, &objects) {
                 Some(service) => self.deleted.push(kept(&name, format!("it guards {service}"))),
                 None => unneeded.push(name),
             }
@@ -108,8 +109,8 @@ impl Planner<'_> {
             let why = "it was removed and created again, so its earlier value is gone";
             return Ok(known.map_or_else(|| step(name, PlanAction::Absent), |_| kept(name, why.to_owned())));
         }
-        if name.kind() == ObjectKind::Secret && guards::has_users(self.before, self.stack, &name.name) {
-            return Ok(kept(name, "it has the users of an ingress".to_owned()));
+        if name.kind() == ObjectKind::Secret && guards::admits_clients(self.before, self.stack, &name.name) {
+            return Ok(kept(name, "it says whom an ingress admits".to_owned()));
         }
         match object {
             RecordedObject::Secret(_) | RecordedObject::Volume => {}

@@ -212,7 +212,7 @@ const DEPLOY: &[Row] = &[
     (
         "labels",
         Translated,
-        "labels of the service, except for Traefik's middlewares; see also [Traefik](#labels-for-traefik)",
+        "labels of the service, except for Traefik's HTTP middlewares; see also [Traefik](#labels-for-traefik)",
     ),
     (
         "placement.constraints",

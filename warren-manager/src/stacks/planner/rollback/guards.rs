@@ -25,15 +25,20 @@ pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
         && asks_for_credentials(current)
     {
         let restored = earlier.tls.get_or_insert_with(|| tls.clone());
+        restored.allow_http &= tls.allow_http;
         if !tls.client_ca_secret.is_empty() {
             restored.client_ca_secret.clone_from(&tls.client_ca_secret);
         }
     }
 }
 
-/// Whether a secret has the users and passwords of an ingress. An earlier value may have a user who has been removed.
-pub(super) fn has_users(state: &State, stack: &Stack, secret: &str) -> bool {
-    state.ingresses().any(|ingress| ingress.stack == *stack && ingress.spec.basic_auth_secret == secret)
+/// Whether a secret says whom an ingress admits. An earlier value may have a password or a CA that has been removed.
+pub(super) fn admits_clients(state: &State, stack: &Stack, secret: &str) -> bool {
+    let mut specs = state.ingresses().filter(|ingress| ingress.stack == *stack).map(|ingress| &ingress.spec);
+    specs.any(|spec| {
+        let is_client_ca = spec.tls.as_ref().is_some_and(|tls| tls.client_ca_secret == secret);
+        is_client_ca || spec.basic_auth_secret == secret
+    })
 }
 
 /// If an object is an ingress with a guard, returns one of its services that a restored ingress leads to as well. Without
@@ -56,4 +61,23 @@ pub(super) fn restored_service_behind<'a>(object: Object<'a>, restored: &Recorde
 fn asks_for_credentials(spec: &IngressSpec) -> bool {
     let asks_for_certificate = spec.tls.as_ref().is_some_and(|tls| !tls.client_ca_secret.is_empty());
     asks_for_certificate || !spec.basic_auth_secret.is_empty() || spec.forward_auth.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::v1::IngressTls;
+
+    use super::*;
+
+    #[test]
+    fn a_password_that_is_asked_for_over_https_is_not_asked_for_in_clear_afterwards() {
+        let https = IngressTls { auto_issue: true, ..Default::default() };
+        let current =
+            IngressSpec { basic_auth_secret: "users".to_owned(), tls: Some(https.clone()), ..Default::default() };
+        for tls in [None, Some(IngressTls { allow_http: true, ..https })] {
+            let mut earlier = IngressSpec { tls, ..Default::default() };
+            keep(&mut earlier, &current);
+            assert_eq!(earlier, current);
+        }
+    }
 }
