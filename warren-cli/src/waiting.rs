@@ -93,8 +93,6 @@ pub(crate) struct RemovalArguments {
 
 /// Grace period before a failure is reported as final: the container may be retried on another node.
 const RETRY_GRACE: Duration = Duration::from_secs(1);
-/// How long the check that follows a wait is repeated while no manager answers.
-const ELECTION_GRACE: Duration = Duration::from_secs(60);
 
 /// With `--wait`, waits for all of these services at once until they are ready. Each is as its change has returned it.
 pub(crate) async fn ready(
@@ -116,8 +114,9 @@ pub(crate) async fn ready_and_listening(
     limit: Option<Limit>,
     stable: Seconds,
 ) -> Result<(), Error> {
+    let began = Instant::now();
     rollouts::all_ready(client, services.clone(), limit, stable.as_stable()).await?;
-    let deadline = Some(Instant::now() + ELECTION_GRACE);
+    let deadline = limit.and_then(|limit| limit.deadline(began, Instant::now()));
     retry_while_unavailable(deadline, async || listening::check(client, &services).await).await
 }
 

@@ -42,6 +42,16 @@ pub(crate) enum Limit {
     SinceProgress(Duration),
 }
 
+impl Limit {
+    /// `None` if it is too far away for the clock.
+    pub(crate) fn deadline(self, began: Instant, progressed_at: Instant) -> Option<Instant> {
+        match self {
+            Self::Total(timeout) => began.checked_add(timeout),
+            Self::SinceProgress(timeout) => progressed_at.checked_add(timeout),
+        }
+    }
+}
+
 /// What the waits of one command share.
 struct Waiter<'a> {
     client: &'a ClientArguments,
@@ -132,10 +142,7 @@ fn conclude(service: &v1::Service, asked: &v1::Service) -> Result<(), Error> {
 
 impl Waiter<'_> {
     fn deadline(&self) -> Option<Instant> {
-        match self.limit? {
-            Limit::Total(timeout) => self.began.checked_add(timeout),
-            Limit::SinceProgress(timeout) => self.progressed_at.get().checked_add(timeout),
-        }
+        self.limit?.deadline(self.began, self.progressed_at.get())
     }
 
     fn time_left(&self) -> Duration {
