@@ -89,13 +89,12 @@ impl Soundness {
         let latest = self.latest_counts();
         let is_of_warm_up = latest.count < MIN_SAMPLES && self.latest_period < WARM_UP_PERIODS;
         let is_forgotten = is_of_warm_up && self.periods_in_use > self.latest_period + WARM_UP_PERIODS;
-        latest.failures >= f64::from(SEVERAL) && latest.share() >= NEARLY_ALL && !is_forgotten
+        latest.failures >= f64::from(SEVERAL) && self.may_new_fail() && !is_forgotten
     }
 
-    /// Whether the new cohort has had requests, and each has failed. However few they are, the next ones are worth a wait.
-    pub(super) fn has_new_only_failed(&self) -> bool {
-        let latest = self.latest_counts();
-        latest.count > 0.0 && latest.failures >= latest.count
+    /// Whether nearly all of the new cohort's latest requests have failed, however few. The next ones are then worth a wait.
+    pub(super) fn may_new_fail(&self) -> bool {
+        self.latest_counts().share() >= NEARLY_ALL
     }
 
     /// Whether the new cohort looks broken beside the old one as it was before, proven or not.

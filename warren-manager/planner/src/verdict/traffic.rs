@@ -252,7 +252,7 @@ impl Traffic {
             return self.soundness.does_new_fail() || self.is_unusually_silent();
         }
         self.failures.differs_markedly()
-            || self.soundness.has_new_only_failed()
+            || self.soundness.may_new_fail()
             || self.rejections.shares.differs_markedly()
             || self.looks_slow()
             || self.is_unusually_silent()
