@@ -48,6 +48,8 @@ fn workers_behind_two_nats_meet_through_lost_mappings_addresses_agents_and_relay
     let web = serve_on_each(&site);
     wait_until_all_meet(&web);
     wait_until_healthy(&site);
+    let shown = site.world.warren_line("node inspect node-2").succeeded();
+    assert!(shown.contains(&format!("behind NAT at {}", site.address(2))), "{shown}");
     let published = run("curl", &["--noproxy", "*", "--max-time", "30", &format!("http://{}:8003/", site.address(1))]);
     assert_eq!(published.succeeded().trim(), web[3].enter(&["hostname"]));
 

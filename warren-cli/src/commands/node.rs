@@ -248,9 +248,14 @@ fn table(nodes: &[v1::Node]) {
 fn inspect(node: &v1::Node) {
     let description = node.description.clone().unwrap_or_default();
     let (has, reserved) = (description.resources.unwrap_or_default(), node.reserved.unwrap_or_default());
+    let address = match description.public_address.as_str() {
+        "" => description.address,
+        public => format!("{}, behind NAT at {public}", description.address),
+    };
     output::fields(&[
         ("id", node.id.clone()),
         ("hostname", description.hostname),
+        ("address", address),
         ("status", [status_name(node), node.status_message.clone()].join(" ").trim_end().to_owned()),
         ("conditions", conditions_in_full(node)),
         ("labels", output::pairs(&node.labels)),
