@@ -142,6 +142,19 @@ impl v1::IngressSpec {
         of_paths.chain(self.tcp.iter().flat_map(|tcp| &tcp.backends))
     }
 
+    /// Whether clients need a password, a certificate or another service's consent.
+    #[must_use]
+    pub fn asks_for_credentials(&self) -> bool {
+        let asks_for_certificate = self.tls.as_ref().is_some_and(|tls| !tls.client_ca_secret.is_empty());
+        asks_for_certificate || !self.basic_auth_secret.is_empty() || self.forward_auth.is_some()
+    }
+
+    /// Whether it keeps some clients out, by their credentials or their address.
+    #[must_use]
+    pub fn has_guard(&self) -> bool {
+        self.asks_for_credentials() || !self.allowed_clients.is_empty() || !self.denied_clients.is_empty()
+    }
+
     /// Returns the host at which it serves the shared web UI, if it does.
     #[must_use]
     pub fn ui_host(&self) -> Option<&str> {

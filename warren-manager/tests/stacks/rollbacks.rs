@@ -9,7 +9,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 use warren_manager::{
     api::digests::DigestResolver,
-    state::{Secret, Service, State},
+    state::{SCHEMA, SCHEMA_20, Secret, Service, State},
 };
 use warren_proto::v1::{self, deployments_client::DeploymentsClient, object::Spec, secrets_client::SecretsClient};
 use warren_registry::{Credentials, Error};
@@ -262,8 +262,9 @@ async fn a_deployment_that_was_changed_in_place_has_failed_for_each_of_its_revis
 async fn a_rollback_does_not_take_a_port_back_or_recreate_a_volume() {
     let manager = Manager::current().await;
     manager.apply("", &[service_with("web", port(8080))]).await;
-    manager.apply("", &[service("web"), database(0, "a"), volume("data"), secret("key", "one")]).await;
-    manager.send(v1::ApplyRequest { prune_volumes: true, ..pruning("", &[service("web")]) }).await.expect("pruned");
+    let moved = || service_with("web", port(8081));
+    manager.apply("", &[moved(), database(0, "a"), volume("data"), secret("key", "one")]).await;
+    manager.send(v1::ApplyRequest { prune_volumes: true, ..pruning("", &[moved()]) }).await.expect("pruned");
     manager.apply("other", &[service_with("web", port(8080))]).await;
     let before = manager.revision();
     for (refused, why) in [
@@ -317,6 +318,49 @@ async fn a_rollback_does_not_publish_a_port_that_is_only_declared_now() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rollback_opens_a_port_that_was_moved_and_names_one_that_was_removed() {
+    let ports = |numbers: &[u32]| {
+        let ports = Vec::from_iter(numbers.iter().map(|it| json!({"containerPort": it, "hostPort": it})));
+        service_with("web", json!({"ports": ports}))
+    };
+    let closed = "port 15672/tcp of web stays closed or on loopback: to open it, publish it again";
+    let cases: [(&[u32], _, &[&str]); 2] = [(&[5672], [5672, 0], &[closed]), (&[5672, 8080], [5672, 15672], &[])];
+    for (current, expected, warnings) in cases {
+        for is_of_stack in [false, true] {
+            let manager = Manager::current().await;
+            manager.apply("", &[ports(&[5672, 15672])]).await;
+            manager.apply("", &[ports(current)]).await;
+            let said = if is_of_stack {
+                manager.undo_stack(1).await.expect("rolled back").objects.remove(0).warnings
+            } else {
+                manager.undo("web", 1).await.expect("rolled back").warnings
+            };
+            assert_eq!(Vec::from_iter(manager.stored("web").spec.ports.iter().map(|it| it.host_port)), expected);
+            assert_eq!(said, warnings);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rollback_of_a_service_has_the_ports_that_the_release_of_its_schema_gave_it() {
+    let on_loopback = json!({"containerPort": 81, "hostPort": 8082, "hostIp": "127.0.0.1"});
+    let public = json!({"containerPort": 81, "hostPort": 8081});
+    let old = json!([{"containerPort": 80, "hostPort": 8080}, public]);
+    let new = json!([{"containerPort": 80}, public, on_loopback]);
+    for (schema, expected) in [(SCHEMA_20, [(8080, ""), (8081, "127.0.0.1")]), (SCHEMA, [(0, ""), (8081, "")])] {
+        let manager = Manager::of_schema(schema).await;
+        for (ports, mode) in [(&old, "old"), (&new, "new")] {
+            let web = service_with("web", json!({"ports": ports, "container": {"env": {"MODE": mode}}}));
+            manager.apply("", &[web]).await;
+        }
+        manager.undo("web", 1).await.expect("rolled back");
+        let web = manager.stored("web");
+        let ports = Vec::from_iter(web.spec.ports.iter().map(|port| (port.host_port, port.host_ip.as_str())));
+        assert_eq!(ports, expected, "schema {schema}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rollback_leaves_a_port_public_that_is_also_on_loopback() {
     let manager = Manager::current().await;
     for own in [9000, 9001] {
@@ -350,7 +394,9 @@ async fn a_rollback_opens_nothing_that_an_ingress_guards_now() {
     ];
     manager.apply("", &[[web, tool, users], ingresses].concat()).await;
 
-    manager.undo_stack(1).await.expect("rolled back");
+    let plan = manager.undo_stack(1).await.expect("rolled back");
+    let warnings = Vec::from_iter(plan.objects.into_iter().flat_map(|object| object.warnings));
+    assert_eq!(warnings, ["ingress site keeps the guards that it has now: to drop them, apply it"]);
     let mut left = Vec::new();
     for object in manager.exported().await {
         match object.spec.expect("a kind") {

@@ -80,12 +80,16 @@ pub(super) async fn roll_back(
     let after = context.store.view();
     let both =
         before.kept_revision(&known.id, known.generation).zip(after.kept_revision(&known.id, known.generation + 1));
+    let warnings = [
+        unrestored_values(&before, to),
+        before.rolled_back_spec(&known, to).closed_ports(&to.applied_to(&known.spec)),
+        second_writers::warnings_alone(&before, &after, known.id.as_str()),
+    ];
     Ok(v1::RollbackServiceResponse {
         service: Some(context.show(&*lookup::find::<Service>(&after, known.id.as_str())?, &after)),
         revision: to.number,
         changes: both.map(|(old, new)| differences(&known, old, new)).unwrap_or_default(),
-        warnings: [unrestored_values(&before, to), second_writers::warnings_alone(&before, &after, known.id.as_str())]
-            .concat(),
+        warnings: warnings.concat(),
     })
 }
 

@@ -2,7 +2,10 @@
 
 mod guards;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use warren_proto::v1::{
     DependencyCondition, JobRunState, ObjectKind, ObjectName, PlanAction, PlannedObject, SecretKind,
@@ -43,6 +46,7 @@ impl Planner<'_> {
         let mut sorted: Vec<_> = objects.iter().map(|(&(kind, name), &it)| (ObjectName::new(kind, name), it)).collect();
         sorted.sort_by_key(|(name, _)| rank(name));
         let revision = recorded.stack_revisions(self.stack).iter().find(|it| it.number == number);
+        let admitting = guards::admitting_secrets(self.before, self.stack);
         let mut stale = BTreeMap::new();
         for (index, (name, object)) in sorted.iter().enumerate() {
             let has_succeeded = revision.is_none_or(|it| !it.unfinished.contains_key(&name.name));
@@ -50,7 +54,7 @@ impl Planner<'_> {
                 RecordedObject::Service(job) if name.kind() == ObjectKind::Job && !has_succeeded => {
                     self.retry_job(job, &objects)
                 }
-                _ => self.restore(name, object, &mut stale),
+                _ => self.restore(name, object, &admitting, &mut stale),
             };
             let mut step = step.map_err(|error| refused(name, error))?;
             if let (RecordedObject::Service(service), PlanAction::Update) = (object, step.action())
@@ -58,12 +62,14 @@ impl Planner<'_> {
             {
                 step.warnings.push(format!("{name} returns to a version that had problems ({})", failed.message()));
             }
+            step.warnings.extend(guards::warnings(object, self.known(name)));
             self.applied.insert((rank(name), index), step);
         }
+        let reached = guards::reached_services(&objects);
         let mut unneeded = Vec::new();
         for name in added {
             let Some(object) = self.known(&name) else { continue };
-            match guards::restored_service_behind(object, &objects) {
+            match guards::service_behind(object, &reached) {
                 Some(service) => self.deleted.push(kept(&name, format!("it guards {service}"))),
                 None => unneeded.push(name),
             }
@@ -88,11 +94,13 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Restores an object. `stale` has the services, by name, that need a revision for a restored value.
+    /// Restores an object, unless it is one of the `admitting` secrets. `stale` has the services, by name, that need a
+    /// revision for a restored value.
     fn restore(
         &mut self,
         name: &ObjectName,
         object: &RecordedObject,
+        admitting: &BTreeSet<&str>,
         stale: &mut BTreeMap<String, Arc<Service>>,
     ) -> Result<PlannedObject, Error> {
         let (known, planned) = (self.known(name), self.changes.len());
@@ -109,7 +117,7 @@ impl Planner<'_> {
             let why = "it was removed and created again, so its earlier value is gone";
             return Ok(known.map_or_else(|| step(name, PlanAction::Absent), |_| kept(name, why.to_owned())));
         }
-        if name.kind() == ObjectKind::Secret && guards::admits_clients(self.before, self.stack, &name.name) {
+        if name.kind() == ObjectKind::Secret && admitting.contains(name.name.as_str()) {
             return Ok(kept(name, "it says whom an ingress admits".to_owned()));
         }
         match object {

@@ -1,5 +1,7 @@
 //! The settings by which ingresses keep strangers out. A rollback undoes a release, and leaves these as they are.
 
+use std::collections::BTreeSet;
+
 use warren_proto::v1::IngressSpec;
 use warren_spec::Stack;
 
@@ -22,7 +24,7 @@ pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
 
     // Passwords and cookies must not travel in clear from now on.
     if let Some(tls) = &current.tls
-        && asks_for_credentials(current)
+        && current.asks_for_credentials()
     {
         let restored = earlier.tls.get_or_insert_with(|| tls.clone());
         restored.allow_http &= tls.allow_http;
@@ -32,35 +34,56 @@ pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
     }
 }
 
-/// Whether a secret says whom an ingress admits. An earlier value may have a password or a CA that has been removed.
-pub(super) fn admits_clients(state: &State, stack: &Stack, secret: &str) -> bool {
-    let mut specs = state.ingresses().filter(|ingress| ingress.stack == *stack).map(|ingress| &ingress.spec);
-    specs.any(|spec| {
-        let is_client_ca = spec.tls.as_ref().is_some_and(|tls| tls.client_ca_secret == secret);
-        is_client_ca || spec.basic_auth_secret == secret
-    })
+/// Says in what an object stays more closed than its `earlier` record was.
+pub(super) fn warnings(earlier: &RecordedObject, current: Option<Object<'_>>) -> Vec<String> {
+    match (earlier, current) {
+        (RecordedObject::Service(earlier), Some(Object::Service(current))) => {
+            let mut restored = earlier.spec.clone();
+            restored.keep_ports_closed(&current.spec);
+            restored.closed_ports(&earlier.spec)
+        }
+        (RecordedObject::Ingress(earlier), Some(Object::Ingress(current))) => {
+            let mut restored = earlier.spec.clone();
+            keep(&mut restored, &current.spec);
+            let warning = format!("ingress {} keeps the guards that it has now: to drop them, apply it", restored.name);
+            if restored == earlier.spec { Vec::new() } else { vec![warning] }
+        }
+        _ => Vec::new(),
+    }
 }
 
-/// If an object is an ingress with a guard, returns one of its services that a restored ingress leads to as well. Without
-/// the object, that ingress might serve its paths to everybody.
-pub(super) fn restored_service_behind<'a>(object: Object<'a>, restored: &RecordedObjects<'_>) -> Option<&'a str> {
+/// Returns the secrets that say whom the ingresses of a stack admit. An earlier value may have a password or a CA that has
+/// been removed.
+pub(super) fn admitting_secrets<'a>(state: &'a State, stack: &Stack) -> BTreeSet<&'a str> {
+    let mut secrets = BTreeSet::new();
+    for ingress in state.ingresses().filter(|ingress| ingress.stack == *stack) {
+        secrets.insert(ingress.spec.basic_auth_secret.as_str());
+        secrets.extend(ingress.spec.tls.as_ref().map(|tls| tls.client_ca_secret.as_str()));
+    }
+    secrets.remove("");
+    secrets
+}
+
+/// Returns the services to which the ingresses among these objects lead.
+pub(super) fn reached_services<'a>(objects: &'a RecordedObjects<'_>) -> BTreeSet<&'a str> {
+    let mut services = BTreeSet::new();
+    for object in objects.values() {
+        if let RecordedObject::Ingress(ingress) = object {
+            services.extend(ingress.spec.all_backends().map(|backend| backend.service_name.as_str()));
+        }
+    }
+    services
+}
+
+/// If an object is an ingress with a guard, returns one of its services that is `reached` through another ingress as well.
+/// Without the object, that ingress might serve its paths to everybody.
+pub(super) fn service_behind<'a>(object: Object<'a>, reached: &BTreeSet<&str>) -> Option<&'a str> {
     let Object::Ingress(guard) = object else { return None };
     let spec = &guard.spec;
-    if !asks_for_credentials(spec) && spec.allowed_clients.is_empty() && spec.denied_clients.is_empty() {
+    if !spec.has_guard() {
         return None;
     }
-    let is_reached = |service: &str| {
-        restored.values().any(|object| match object {
-            RecordedObject::Ingress(other) => other.spec.all_backends().any(|backend| backend.service_name == service),
-            _ => false,
-        })
-    };
-    spec.all_backends().map(|backend| backend.service_name.as_str()).find(|service| is_reached(service))
-}
-
-fn asks_for_credentials(spec: &IngressSpec) -> bool {
-    let asks_for_certificate = spec.tls.as_ref().is_some_and(|tls| !tls.client_ca_secret.is_empty());
-    asks_for_certificate || !spec.basic_auth_secret.is_empty() || spec.forward_auth.is_some()
+    spec.all_backends().map(|backend| backend.service_name.as_str()).find(|service| reached.contains(service))
 }
 
 #[cfg(test)]
