@@ -218,7 +218,34 @@ fn add(
         ..Default::default()
     };
     manifest_fields::ingress(source, &mut ingress, &mut origins);
+    if ingress.has_guard() {
+        refuse_bypasses(context, draft, &ingress);
+    }
     if !context.facts.omits_ingresses {
         context.add(Spec::Ingress(ingress), &first.source, origins);
+    }
+}
+
+/// Refuses the published ports that bypass the guard of an ingress. A port with an address, even 0.0.0.0, is what its author
+/// has chosen.
+fn refuse_bypasses(context: &Context<'_>, draft: &Draft<'_>, ingress: &v1::IngressSpec) {
+    if draft.spec.internal {
+        return;
+    }
+    let guarded: BTreeSet<u32> = ingress.all_backends().map(|backend| backend.port).collect();
+    // A service that is in another's network has its ports there.
+    let joined = draft.source.node.str_of("network_mode").and_then(|mode| mode.strip_prefix("service:"));
+    let owner = joined.and_then(|name| context.service(name)).unwrap_or_else(|| draft.source.clone());
+    for port in owner.items("ports") {
+        let is_guarded = port.integer("target").is_some_and(|target: u32| guarded.contains(&target));
+        let is_tcp = port.node.str_of("protocol") != Some("udp");
+        let is_published = port.text("published").is_some_and(|number| number != "0");
+        if is_guarded && is_tcp && is_published && port.peek("host_ip").is_none() {
+            port.refuse(format!(
+                "bypasses the guard of ingress {}: remove it, or begin it with 127.0.0.1: for the nodes alone, or with \
+                 0.0.0.0: for everybody",
+                ingress.name
+            ));
+        }
     }
 }

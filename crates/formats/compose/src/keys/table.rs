@@ -136,7 +136,8 @@ const SERVICE: &[Row] = &[
     (
         "ports.host_ip",
         Translated,
-        "loopback stays loopback, and `0.0.0.0` or `::` means all addresses; others are refused",
+        "loopback stays loopback, and `0.0.0.0` or `::` means all addresses; others are refused. Required if the port \
+         bypasses the guard of the service's ingress, like a password",
     ),
     ("ports.name ports.app_protocol", Implicit, "descriptive, as in Docker"),
     ("post_start pre_stop", Refused, "run the command from the entrypoint"),

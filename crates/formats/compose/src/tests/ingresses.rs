@@ -35,6 +35,22 @@ fn a_host_gets_a_certificate_and_keeps_the_images_port_while_the_registry_is_dow
 }
 
 #[test]
+fn a_port_that_bypasses_the_guard_of_an_ingress_needs_an_address() {
+    for guard in ["basic_auth_secret: users", "allowed_clients: [10.0.0.0/8]", "ingress: {denied_clients: ['::/0']}"] {
+        let with = |port: &str| web(&format!("x-warren: {{host: a.org, port: 81, {guard}}}, ports: ['{port}']"));
+        assert_eq!(keys(&translate(&with("8080:81"), &Facts::default()).refusals), ["ports[0]"], "{guard}");
+        for port in ["127.0.0.1:8080:81", "0.0.0.0:8080:81", "8080:81/udp", "2222:22", "81', '127.0.0.1:8080:81"] {
+            accepted(&with(port));
+        }
+    }
+    accepted(&web("x-warren: {host: a.org}, ports: ['8080:81']"));
+
+    let guest = "network_mode: 'service:vpn', x-warren: {host: a.org, port: 81, basic_auth_secret: users}";
+    let text = format!("services: {{vpn: {{image: vpn, ports: ['8080:81']}}, web: {{image: app, {guest}}}}}");
+    assert_eq!(keys(&translate(&project(&text), &Facts::default()).refusals), ["services.vpn.ports[0]"]);
+}
+
+#[test]
 fn no_certificate_is_requested_for_a_private_host() {
     let translation = accepted(&web("x-warren: {hosts: [a.org, a.localhost], port: '81', path: /a}"));
     assert_eq!(routes(&translation), ["https://a.org/a web:81", "http://a.localhost/a web:81"]);
