@@ -88,8 +88,8 @@ fn an_overlay_that_loses_all_or_large_packets_is_named() {
     wait_for(&world, "on node-1, put `udp dport 51820 accept` first in chain input");
     until("health fails", || (world.warren_line("cluster health").code == 1).then_some(()));
 
-    load("udp dport 51820 meta length > 1400 drop");
-    wait_for(&world, "packets of 1500 bytes are lost");
+    load("udp dport 51820 meta length > 1200 drop");
+    wait_for(&world, "packets of 1360 bytes are lost");
     load("");
     until("it is healthy", || (world.warren_line("cluster health").code == 0).then_some(()));
 }

@@ -78,6 +78,26 @@ fn wireguard_on_all_agents_becomes_the_setting_of_an_upgraded_cluster() {
 }
 
 #[test]
+fn a_path_that_drops_large_packets_without_a_word_carries_smaller_ones() {
+    let site = Site::new("overlay-narrow", 1, 1).and_cluster();
+    let rules = "table inet narrow { chain in { type filter hook input priority 0; udp dport 51820 meta length > 1400 drop; }; }";
+    for at in 0..2 {
+        let _ = site.inside(at, || run("nft", &[rules])).succeeded();
+    }
+    let pair =
+        Pair::new(&site.world, [&["--constraint=node.hostname==node-0"], &["--constraint=node.hostname==node-1"]]);
+    for at in 0..2 {
+        let has_mtu = || site.inside(at, || run("ip", &["route"])).succeeded().contains("mtu lock 1280");
+        until(&format!("machine {at} has a smaller MTU"), || has_mtu().then_some(()));
+    }
+    for address in &pair.addresses {
+        pair.connect(*address).transfer(2);
+    }
+    let problems = site.world.warren_line("problems --format json").stdout;
+    assert!(!problems.contains("overlay_broken"), "{problems}");
+}
+
+#[test]
 fn only_a_single_node_leaves_wireguards_port_to_services() {
     let publish = |world: &World| {
         world.warren(&["service", "create", "vpn", "--image", image_name(), "--publish", "51820:51820/udp"])

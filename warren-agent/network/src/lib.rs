@@ -231,6 +231,8 @@ struct NetworkState {
     blocked: firewall::Blocked,
     /// The other nodes that the overlay does not reach.
     broken_paths: Vec<v1::BrokenPath>,
+    /// The other nodes, by their address in the overlay, whose paths carry only packets of [`narrow_mtu`].
+    narrow_paths: BTreeSet<Ipv4Addr>,
     reach: v1::OverlayReach,
     /// Ports on which the node's own processes listen.
     listeners: Vec<v1::NodeListener>,
@@ -496,6 +498,11 @@ impl Network {
             }
         });
     }
+}
+
+/// Returns the MTU of a path that has lost packets of the overlay's `mtu`: the least with which IPv6 works.
+fn narrow_mtu(mtu: u32) -> u32 {
+    mtu.min(MIN_MTU_V6)
 }
 
 /// Returns the MTU for traffic between containers of different nodes, in bytes.

@@ -18,7 +18,7 @@ use rtnetlink::{
         address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressProtocol, AddressScope},
         link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo},
         neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourState},
-        route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope},
+        route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope},
     },
 };
 use tokio::sync::Mutex;
@@ -335,7 +335,24 @@ impl Netlink {
         gateway: Option<IpAddr>,
         source: Option<IpAddr>,
     ) -> Result<(), Error> {
-        let message = route(network, link, gateway, source);
+        self.add_route_with_mtu(network, link, gateway, source, None).await
+    }
+
+    /// Like [`Self::add_route`]. The sender of a packet above `mtu` is told so by ICMP.
+    pub(super) async fn add_route_with_mtu(
+        &self,
+        network: IpNet,
+        link: u32,
+        gateway: Option<IpAddr>,
+        source: Option<IpAddr>,
+        mtu: Option<u32>,
+    ) -> Result<(), Error> {
+        /// The bit of `RTAX_MTU`. Older kernels forward IPv6 by the link's MTU unless that of the route is locked.
+        const LOCK_MTU: u32 = 1 << 2;
+        let mut message = route(network, link, gateway, source);
+        if let Some(mtu) = mtu {
+            message.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Lock(LOCK_MTU), RouteMetric::Mtu(mtu)]));
+        }
         self.handle.route().add(message).replace().execute().await.map_err(failed("adding a route"))
     }
 

@@ -219,7 +219,7 @@ impl Vxlan {
             let gateway = subnet.network();
             netlink.add_neighbour(self.link, gateway, mac).await?;
             let source = self.own.iter().copied().find(|own| own.is_ipv4() == gateway.is_ipv4());
-            netlink.add_route(*subnet, self.link, Some(gateway), source).await?;
+            netlink.add_route_with_mtu(*subnet, self.link, Some(gateway), source, peer.mtu).await?;
         }
         Ok(())
     }

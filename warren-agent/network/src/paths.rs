@@ -1,5 +1,7 @@
 //! Decides which paths through the overlay are broken, for all packets or only for large ones. No I/O.
 //!
+//! A path that loses large packets is first taken to be narrow: it gets a smaller MTU, and is broken only if that fails too.
+//!
 //! Unlike [`super::silence`], it moves no traffic, and so can take its time and include peers that have never answered.
 
 use std::{
@@ -9,7 +11,7 @@ use std::{
 
 /// Unanswered pings in a row after which a path is broken.
 const BROKEN_AFTER: u32 = 25;
-/// One ping in this many is as large as the MTU: one in 30 s.
+/// One ping in this many is as large as the path's MTU: one in 30 s.
 const LARGE_EVERY: u32 = 150;
 /// While large pings are known to be lost, one in this many is.
 const LOST_LARGE_EVERY: u32 = 10;
@@ -29,6 +31,8 @@ struct PathCounts {
     missed_large: u32,
     /// Whether it has ever answered a large ping, or something else than a ping.
     is_proved: bool,
+    /// Whether it has lost packets of the overlay's own MTU.
+    is_narrow: bool,
 }
 
 /// The paths to other nodes, by their address in the overlay.
@@ -73,7 +77,17 @@ impl Paths {
                 counts.missed_large = 0;
                 counts.is_proved = true;
             }
+            if counts.missed_large >= BROKEN_AFTER && !counts.is_narrow {
+                counts.is_narrow = true;
+                // Not 0, after which the next large ping would wait for its turn.
+                counts.missed_large = 1;
+            }
         }
+    }
+
+    /// Returns the peers whose paths need a smaller MTU.
+    pub(super) fn narrow(&self) -> BTreeSet<Ipv4Addr> {
+        self.0.iter().filter(|(_, counts)| counts.is_narrow).map(|(peer, _)| *peer).collect()
     }
 
     /// Returns the peers to try with TCP, well before they count as broken: a firewall may drop only pings.
@@ -84,7 +98,8 @@ impl Paths {
 
     /// Records that a peer has answered something else than a ping.
     pub(super) fn acquit(&mut self, peer: Ipv4Addr) {
-        self.0.insert(peer, PathCounts { is_proved: true, ..PathCounts::default() });
+        let counts = self.0.entry(peer).or_default();
+        *counts = PathCounts { is_proved: true, is_narrow: counts.is_narrow, ..PathCounts::default() };
     }
 
     /// Whether the path to a peer has been seen to work, and is not broken now.
@@ -118,7 +133,7 @@ mod tests {
         let mut after_rounds = |small_pass: bool, large_pass: bool| {
             let echoes =
                 |sent: BTreeSet<_>, pass| Echoes { answered: if pass { sent.clone() } else { BTreeSet::new() }, sent };
-            for _ in 0..LARGE_EVERY + BROKEN_AFTER {
+            for _ in 0..LARGE_EVERY + 2 * BROKEN_AFTER {
                 paths.record(&echoes(peers.clone(), small_pass), &echoes(paths.due_for_large(&peers), large_pass));
             }
             assert_eq!(peers.iter().all(|peer| paths.works(*peer)), small_pass && large_pass);
@@ -128,5 +143,20 @@ mod tests {
         assert_eq!(after_rounds(true, true), None);
         assert_eq!(after_rounds(true, false), Some(Breakage::LargePackets));
         assert_eq!(after_rounds(true, true), None);
+    }
+
+    #[test]
+    fn a_path_that_carries_smaller_packets_is_narrow_and_never_broken() {
+        let peers = BTreeSet::from([Ipv4Addr::new(10, 128, 1, 1)]);
+        let mut paths = Paths::default();
+        for _ in 0..2 * BROKEN_AFTER {
+            let sent = paths.due_for_large(&peers);
+            let large = Echoes { answered: &sent & &paths.narrow(), sent };
+            paths.record(&Echoes { sent: peers.clone(), answered: peers.clone() }, &large);
+            assert_eq!(paths.broken().next(), None);
+        }
+        peers.iter().for_each(|peer| assert!(paths.works(*peer)));
+        peers.iter().for_each(|peer| paths.acquit(*peer));
+        assert_eq!(paths.narrow(), peers);
     }
 }

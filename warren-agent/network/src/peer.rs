@@ -8,7 +8,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
 };
 
 use ipnet::IpNet;
@@ -28,6 +28,18 @@ pub(super) struct Peer {
     pub(super) subnets: Vec<IpNet>,
     /// Its WireGuard public key; empty if it does not use WireGuard.
     pub(super) public_key: String,
+    /// The MTU of the routes to its subnets, if that of the overlay's link is too large.
+    pub(super) mtu: Option<u32>,
+}
+
+impl Peer {
+    /// Whether one of these addresses is in its subnets.
+    pub(super) fn leads_to_any(&self, addresses: &BTreeSet<Ipv4Addr>) -> bool {
+        self.subnets.iter().any(|subnet| match subnet {
+            IpNet::V4(subnet) => addresses.range(subnet.network()..=subnet.broadcast()).next().is_some(),
+            IpNet::V6(_) => false,
+        })
+    }
 }
 
 /// The way to another node.
@@ -126,7 +138,8 @@ fn has_manager(tables: &Tables, node: &NodeEntry) -> bool {
 
 /// Returns a peer without subnets.
 fn peer(node: &NodeEntry, address: Option<IpAddr>) -> Peer {
-    Peer { node_id: node.id.clone(), address, subnets: Vec::new(), public_key: node.wireguard_public_key.clone() }
+    let public_key = node.wireguard_public_key.clone();
+    Peer { node_id: node.id.clone(), address, subnets: Vec::new(), public_key, mtu: None }
 }
 
 fn subnets(node: &NodeEntry) -> impl Iterator<Item = IpNet> {

@@ -15,7 +15,7 @@ use tokio::{net::TcpStream, task::JoinSet};
 use warren_proto::v1;
 
 use super::{
-    Network, overlay,
+    Network, narrow_mtu, overlay,
     paths::{Breakage, Echoes, Paths},
     silence::{Detector, ROUND},
 };
@@ -58,8 +58,14 @@ pub(super) async fn watch(network: Network) {
         loop {
             let due = detector.next_round();
             let pinged = pinger.ping(&link, due.clone());
-            large_pinger.pad(network.changing().mtu.saturating_sub(HEADERS));
-            let sent = large_pinger.ping(&link, paths.due_for_large(&pinged));
+            let narrow = paths.narrow();
+            let mtu = network.changing().mtu;
+            let (on_narrow_paths, others) =
+                paths.due_for_large(&pinged).into_iter().partition(|peer| narrow.contains(peer));
+            large_pinger.pad(mtu.saturating_sub(HEADERS));
+            let mut sent = large_pinger.ping(&link, others);
+            large_pinger.pad(narrow_mtu(mtu).saturating_sub(HEADERS));
+            sent.extend(large_pinger.ping(&link, on_narrow_paths));
             tokio::time::sleep(ROUND).await;
 
             let answers = pinger.answers();
@@ -96,11 +102,16 @@ impl Network {
         let broken = paths.broken().filter_map(|(peer, breakage)| {
             let lost_size = match breakage {
                 Breakage::AllPackets => 0,
-                Breakage::LargePackets => changing.mtu + overhead,
+                Breakage::LargePackets => narrow_mtu(changing.mtu) + overhead,
             };
             Some(v1::BrokenPath { node_id: detector.node_id(peer)?.to_owned(), lost_size })
         });
         changing.broken_paths = broken.collect();
+        let narrow = paths.narrow();
+        for peer in narrow.difference(&changing.narrow_paths) {
+            tracing::info!(%peer, mtu = narrow_mtu(changing.mtu), "the path to a node drops large packets: lowering its MTU");
+        }
+        changing.narrow_paths = narrow;
 
         let unreached = detector.peers().filter(|(peer, _)| !paths.works(*peer)).map(|(_, id)| id.to_owned());
         changing.reach = v1::OverlayReach { peers: detector.peers().len() as u32, unreached: unreached.collect() };

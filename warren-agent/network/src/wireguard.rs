@@ -18,6 +18,7 @@ use defguard_wireguard_rs::{
     InterfaceConfiguration, Kernel, Userspace, WGApi, WireguardInterfaceApi, error::WireguardInterfaceError, key::Key,
     net::IpAddrMask, peer::Peer as WireGuardPeer,
 };
+use ipnet::IpNet;
 use rustix::{
     io::Errno,
     net::sockopt::socket_peercred,
@@ -146,6 +147,11 @@ impl std::fmt::Debug for WireGuard {
     }
 }
 
+/// Returns the subnets of these peers, each with the MTU of its route.
+fn routes(peers: &[Peer]) -> HashSet<(IpNet, Option<u32>)> {
+    peers.iter().flat_map(|peer| peer.subnets.iter().map(|subnet| (*subnet, peer.mtu))).collect()
+}
+
 fn failed(error: WireguardInterfaceError) -> Error {
     Error::WireGuard(error.to_string())
 }
@@ -249,10 +255,9 @@ impl WireGuard {
             outcome = outcome.and(run_blocking(move || interface.remove_peer(&key)).await);
         }
 
-        let routed: HashSet<_> = before.iter().flat_map(|peer| &peer.subnets).collect();
-        for subnet in wanted.iter().flat_map(|peer| &peer.subnets).filter(|subnet| !routed.contains(subnet)) {
+        for (subnet, mtu) in &routes(wanted) - &routes(before) {
             let source = self.own.iter().copied().find(|own| own.is_ipv4() == subnet.network().is_ipv4());
-            outcome = outcome.and(netlink.add_route(*subnet, self.link, None, source).await);
+            outcome = outcome.and(netlink.add_route_with_mtu(subnet, self.link, None, source, mtu).await);
         }
         outcome
     }

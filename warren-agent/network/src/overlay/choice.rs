@@ -6,7 +6,7 @@ use warren_agent_probes::{LinkKind, describe};
 use warren_spec::Overlay;
 
 use super::{OverlayBackend, OverlayLink, VXLAN_LINK, Vxlan};
-use crate::{Error, Network, directory::Tables, host, overlay_mtu, peer, wireguard::WireGuard};
+use crate::{Error, Network, directory::Tables, host, narrow_mtu, overlay_mtu, peer, wireguard::WireGuard};
 
 /// The overlay that a node should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +110,11 @@ impl Network {
         if wanted.kind == Overlay::Vxlan {
             // A node with a key expects encryption.
             peers.retain(|peer| peer.public_key.is_empty());
+        }
+        let narrow = self.changing().narrow_paths.clone();
+        let mtu = narrow_mtu(self.changing().mtu);
+        for peer in peers.iter_mut().filter(|peer| peer.leads_to_any(&narrow)) {
+            peer.mtu = Some(mtu);
         }
         let mut outcome = overlay.set_peers(&self.0.netlink, peers).await;
         if check_kernel && outcome.is_ok() {
