@@ -240,14 +240,13 @@ impl WireGuard {
     pub(super) async fn set_peers(&self, netlink: &Netlink, before: &[Peer], wanted: &[Peer]) -> Result<(), Error> {
         let interface = Arc::clone(&self.interface);
         let mut present = run_blocking(move || interface.read_interface_data()).await?.peers;
-        let addresses_before: HashMap<_, _> = before.iter().map(|peer| (&peer.public_key, peer.address)).collect();
+        let known: HashMap<_, _> = before.iter().map(|peer| (&peer.public_key, peer)).collect();
 
         let mut outcome = Ok(());
         for peer in wanted {
             let Some(key) = public(peer) else { continue };
-            let has_moved = addresses_before.get(&peer.public_key).is_some_and(|address| *address != peer.address);
             let found = present.remove(&key);
-            let configured = configuration(key, peer, found.as_ref(), has_moved);
+            let configured = configuration(key, peer, known.get(&peer.public_key).copied(), found.as_ref());
             outcome = outcome.and(self.configure(configured, found).await);
         }
         for key in present.into_keys() {
@@ -285,12 +284,14 @@ impl WireGuard {
 }
 
 /// Returns a peer's configuration. It keeps the endpoint from which the link has last heard it, unless the directory has
-/// a new address for it.
-fn configuration(key: Key, peer: &Peer, found: Option<&WireGuardPeer>, has_moved: bool) -> WireGuardPeer {
+/// another address for it than `before`.
+fn configuration(key: Key, peer: &Peer, before: Option<&Peer>, found: Option<&WireGuardPeer>) -> WireGuardPeer {
+    // Nothing is known from before after this node's own move. If both have moved, neither would hear the other again.
+    let may_have_moved = before.is_none_or(|before| before.address != peer.address);
     let listed = peer.address.map(|address| SocketAddr::new(address, PORT));
     let learned = found.and_then(|found| found.endpoint);
     WireGuardPeer {
-        endpoint: if has_moved { listed.or(learned) } else { learned.or(listed) },
+        endpoint: if may_have_moved { listed.or(learned) } else { learned.or(listed) },
         persistent_keepalive_interval: Some(KEEPALIVE),
         allowed_ips: peer.subnets.iter().map(|subnet| IpAddrMask::new(subnet.network(), subnet.prefix_len())).collect(),
         ..WireGuardPeer::new(key)
@@ -300,4 +301,31 @@ fn configuration(key: Key, peer: &Peer, found: Option<&WireGuardPeer>, has_moved
 /// Parses a peer's public key. A peer without a valid one is not reached, rather than without encryption.
 fn public(peer: &Peer) -> Option<Key> {
     peer.public_key.parse().map_err(|_| tracing::warn!(node = peer.node_id, "a node has no valid WireGuard key")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learned_endpoint_stays_only_if_the_peer_is_known_not_to_have_moved_or_is_behind_nat() {
+        let at = |address: &str| Peer {
+            node_id: "2".to_owned(),
+            address: address.parse().ok(),
+            subnets: Vec::new(),
+            public_key: String::new(),
+            mtu: None,
+        };
+        let (learned, listed) = ("192.0.2.1:40000", "192.0.2.9:51820");
+        let found = WireGuardPeer { endpoint: learned.parse().ok(), ..WireGuardPeer::new(Key::generate()) };
+        for (before, now, expected) in [
+            (Some("192.0.2.9"), "192.0.2.9", learned),
+            (Some("192.0.2.1"), "192.0.2.9", listed),
+            (None, "192.0.2.9", listed),
+            (None, "behind NAT", learned),
+        ] {
+            let configured = configuration(found.public_key.clone(), &at(now), before.map(at).as_ref(), Some(&found));
+            assert_eq!(configured.endpoint, expected.parse().ok(), "from {before:?} to {now}");
+        }
+    }
 }
