@@ -20,9 +20,10 @@ proptest! {
     #[test]
     fn slots_match_the_floating_point_logarithm(exponent in 0u32..43, fraction in 0u64..u64::MAX) {
         let ns = (1u64 << exponent) | (fraction & ((1u64 << exponent) - 1));
-        // The grid conversion truncates to 2^-38 s and its constant is off by 5e-10: next to a boundary either side
-        // is right.
-        let tolerance = 4e-9_f64.max(8.0 / (ns as f64 * 274.8));
+        // The grid conversion truncates to 2^-38 s, or long durations to 1,024 ns, and its constant is off by 5e-10:
+        // next to a boundary either side is right.
+        let truncated_ns = if ns < FINE_LIMIT_NS { 1.0 / 274.8 } else { 1024.0 };
+        let tolerance = 4e-9_f64.max(8.0 * truncated_ns / ns as f64);
         prop_assume!(distance_from_boundary(ns) > tolerance);
         prop_assert_eq!(slot(ns) as f64, slot_by_logarithm(ns), "{} ns", ns);
     }
