@@ -302,7 +302,9 @@ fn conflicting_containers_are_stopped_before_being_replaced() {
         let _ = world.apply(&server.manifest(), &[]).succeeded();
         until_within(Duration::from_secs(60), "it is replaced", || {
             let all = world.containers("api");
-            let live = all.iter().filter(|c| c["status"]["pid"].is_number() && !c["status"]["exitCode"].is_number());
+            // A successor that is only prepared has a pid too.
+            let started = all.iter().filter(|c| c["status"]["startedAt"].is_string());
+            let live = started.filter(|c| !c["status"]["exitCode"].is_number());
             most = most.max(live.count());
             let current = server.inspect(&world)["revision"].clone();
             let is_new = |c: &Value| c["revision"] == current && c["status"]["readiness"]["ipv4"] == true;
