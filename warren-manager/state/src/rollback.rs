@@ -1,5 +1,7 @@
 //! Rollbacks of services. A rollback is a new revision with earlier content, and keeps the containers that still run it.
 
+mod ports;
+
 use std::{collections::BTreeSet, iter, sync::Arc};
 
 use serde::{Deserialize, Serialize};
@@ -7,7 +9,7 @@ use warren_proto::v1;
 
 use super::{
     Desired, Expected, Record as _, Rejection, Revision, SCHEMA_21, Service, ServiceSpec, State, Trigger,
-    events::EventDraft, protocol_name, secrets::secret_mounts_mut,
+    events::EventDraft, secrets::secret_mounts_mut,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -24,89 +26,6 @@ pub struct Rollback {
     pub verdict: Option<v1::Verdict>,
     /// When it was decided.
     pub at: Timestamp,
-}
-
-impl ServiceSpec {
-    /// Closes the ports that `current` has on loopback or no longer publishes: a rollback must not open them again.
-    pub fn keep_ports_closed(&mut self, current: &Self) {
-        let earlier = self.clone();
-        self.ports.clear();
-        for port in &earlier.ports {
-            let port = current.restored_port(port, &earlier);
-            // Several host ports may have led to one container port.
-            if !self.ports.contains(&port) {
-                self.ports.push(port);
-            }
-        }
-    }
-
-    /// Returns what a port of an `earlier` spec becomes in a rollback from this one.
-    fn restored_port(&self, port: &v1::Port, earlier: &Self) -> v1::Port {
-        let at_host_port = self.public_ports(port).find(|own| own.host_port == port.host_port);
-        // This comes first, because a container's port may be published twice: on loopback, and to all.
-        if port.host_port == 0 || at_host_port.is_some_and(|own| own.container_port == port.container_port) {
-            return port.clone();
-        }
-        if let Some(address) = self.loopback_address(port) {
-            return v1::Port { host_ip: address.to_owned(), ..port.clone() };
-        }
-        if at_host_port.is_some() || self.publishes(port) {
-            return port.clone();
-        }
-        if let Some(declared) = self.ports.iter().find(|own| is_same_container_port(own, port)) {
-            return declared.clone();
-        }
-        let has_new_port = self.public_ports(port).any(|own| !earlier.publishes(own));
-        let has_moved = has_new_port || self.container.network() == v1::NetworkMode::Host;
-        if has_moved { port.clone() } else { v1::Port { host_port: 0, host_ip: String::new(), ..port.clone() } }
-    }
-
-    /// What [`Self::keep_ports_closed`] is before schema 21. A logged rollback must replay as it was first applied.
-    fn keep_ports_on_loopback(&mut self, current: &Self) {
-        for port in self.ports.iter_mut().filter(|port| port.host_port != 0) {
-            if let Some(address) = current.loopback_address(port) {
-                address.clone_into(&mut port.host_ip);
-            }
-        }
-    }
-
-    /// Says which of the ports that `earlier` publishes this spec has closed or limited to loopback.
-    pub fn closed_ports(&self, earlier: &Self) -> Vec<String> {
-        let closed = earlier.ports.iter().filter(|port| port.host_port != 0 && !self.ports.contains(port));
-        let describe = |port: &v1::Port| {
-            let (name, number, protocol) = (&self.name, port.host_port, protocol_name(port));
-            format!("port {number}/{protocol} of {name} stays closed or on loopback: to open it, publish it again")
-        };
-        closed.map(describe).collect()
-    }
-
-    /// Whether this spec publishes the same container port, at any host port.
-    fn publishes(&self, port: &v1::Port) -> bool {
-        self.ports.iter().any(|own| own.host_port != 0 && is_same_container_port(own, port))
-    }
-
-    /// Returns the ports with the protocol of `like` that this spec publishes to all addresses.
-    fn public_ports(&self, like: &v1::Port) -> impl Iterator<Item = &v1::Port> {
-        let protocol = protocol_name(like);
-        self.ports
-            .iter()
-            .filter(move |own| own.host_port != 0 && own.host_ip.is_empty() && protocol_name(own) == protocol)
-    }
-
-    /// Returns the address to which this spec restricts the same host port or the same container port; of several, the
-    /// last. Logged rollbacks depend on that.
-    fn loopback_address(&self, port: &v1::Port) -> Option<&str> {
-        let restricted = self.ports.iter().rfind(|own| {
-            let is_restricted = !own.host_ip.is_empty();
-            let overlaps = own.host_port == port.host_port || own.container_port == port.container_port;
-            is_restricted && overlaps && protocol_name(own) == protocol_name(port)
-        })?;
-        Some(&restricted.host_ip)
-    }
-}
-
-fn is_same_container_port(one: &v1::Port, other: &v1::Port) -> bool {
-    one.container_port == other.container_port && protocol_name(one) == protocol_name(other)
 }
 
 impl State {

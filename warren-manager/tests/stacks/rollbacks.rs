@@ -317,28 +317,46 @@ async fn a_rollback_does_not_publish_a_port_that_is_only_declared_now() {
     assert_eq!(Vec::from_iter(web.spec.ports.iter().map(|port| port.host_port)), [0]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_rollback_opens_a_port_that_was_moved_and_names_one_that_was_removed() {
-    let ports = |numbers: &[u32]| {
-        let ports = Vec::from_iter(numbers.iter().map(|it| json!({"containerPort": it, "hostPort": it})));
-        service_with("web", json!({"ports": ports}))
+/// Returns the service `web` with ports like `8080:80` or `127.0.0.1:8080:80`.
+fn publishing(ports: &[&str]) -> Spec {
+    let port = |text: &&str| {
+        let mut parts = text.rsplit(':');
+        json!({"containerPort": parts.next(), "hostPort": parts.next(), "hostIp": parts.next().unwrap_or_default()})
     };
-    let closed = "port 15672/tcp of web stays closed or on loopback: to open it, publish it again";
-    let cases: [(&[u32], _, &[&str]); 2] = [(&[5672], [5672, 0], &[closed]), (&[5672, 8080], [5672, 15672], &[])];
-    for (current, expected, warnings) in cases {
-        for is_of_stack in [false, true] {
-            let manager = Manager::current().await;
-            manager.apply("", &[ports(&[5672, 15672])]).await;
-            manager.apply("", &[ports(current)]).await;
-            let said = if is_of_stack {
-                manager.undo_stack(1).await.expect("rolled back").objects.remove(0).warnings
-            } else {
-                manager.undo("web", 1).await.expect("rolled back").warnings
-            };
-            assert_eq!(Vec::from_iter(manager.stored("web").spec.ports.iter().map(|it| it.host_port)), expected);
-            assert_eq!(said, warnings);
-        }
+    service_with("web", json!({"ports": Vec::from_iter(ports.iter().map(port))}))
+}
+
+/// Rolls back the service, and its stack, and checks the public host ports and those that the warnings name.
+async fn assert_rolls_back(earlier: &[&str], current: &[&str], public: &[u32], closed: &[u32]) {
+    let warning = |port| format!("port {port}/tcp of web stays closed or on loopback: to open it, publish it again");
+    for is_of_stack in [false, true] {
+        let manager = Manager::current().await;
+        manager.apply("", &[publishing(earlier)]).await;
+        manager.apply("", &[publishing(current)]).await;
+        let warnings = if is_of_stack {
+            manager.undo_stack(1).await.expect("rolled back").objects.remove(0).warnings
+        } else {
+            manager.undo("web", 1).await.expect("rolled back").warnings
+        };
+        let web = manager.stored("web");
+        let open = web.spec.ports.iter().filter(|port| port.host_port != 0 && port.host_ip.is_empty());
+        assert_eq!(Vec::from_iter(open.map(|port| port.host_port)), public, "{earlier:?} after {current:?}");
+        assert_eq!(warnings, Vec::from_iter(closed.iter().map(warning)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_opens_a_port_that_was_moved() {
+    assert_rolls_back(&["80:80"], &["8080:8080"], &[80], &[]).await;
+    assert_rolls_back(&["8080:80", "127.0.0.1:9090:80"], &["8081:80", "127.0.0.1:9090:80"], &[8080], &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_names_a_removed_port_and_leaves_it_closed_whatever_else_has_changed() {
+    assert_rolls_back(&["5672:5672", "15672:15672"], &["5672:5672"], &[5672], &[15672]).await;
+    assert_rolls_back(&["80:8080", "5432:5432"], &["80:3000"], &[80], &[5432]).await;
+    assert_rolls_back(&["80:80", "5432:5432"], &["80:80", "443:443"], &[80], &[5432]).await;
+    assert_rolls_back(&["9090:80", "8080:80"], &["8080:80"], &[8080], &[9090]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -137,7 +137,7 @@ const SERVICE: &[Row] = &[
         "ports.host_ip",
         Translated,
         "loopback stays loopback, and `0.0.0.0` or `::` means all addresses; others are refused. Required if the port \
-         bypasses the guard of the service's ingress, like a password",
+         bypasses the password, or another guard, of the service's ingress",
     ),
     ("ports.name ports.app_protocol", Implicit, "descriptive, as in Docker"),
     ("post_start pre_stop", Refused, "run the command from the entrypoint"),
