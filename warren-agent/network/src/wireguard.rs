@@ -181,6 +181,18 @@ fn interface(name: &str) -> Result<Interface, WireguardInterfaceError> {
     }
 }
 
+/// Returns the public key of a link; `None` if it is not a WireGuard link, or has no key.
+async fn public_key_of(name: String) -> Option<Key> {
+    let read = run_blocking(move || {
+        if UnixStream::connect(socket(&name)).is_ok() {
+            WGApi::<Userspace>::new(name)?.read_interface_data()
+        } else {
+            WGApi::<Kernel>::new(name)?.read_interface_data()
+        }
+    });
+    Some(read.await.ok()?.private_key?.public_key())
+}
+
 impl WireGuard {
     /// Removes a node's link, if it has one.
     pub(super) async fn remove(netlink: &Netlink, node_id: &str) -> Result<(), Error> {
@@ -189,7 +201,19 @@ impl WireGuard {
         netlink.remove_link(&name).await
     }
 
-    /// Creates the link. An existing one keeps its peers: it knows their sessions, and where NAT has put them.
+    /// Removes the links that this machine has had under earlier node ids, which would keep the port. They have its `key`;
+    /// other programs' links may have a name like theirs.
+    pub(super) async fn remove_former(netlink: &Netlink, node_id: &str, key: &Key) -> Result<(), Error> {
+        for (_, name, _) in netlink.links().await? {
+            let Some(former_id) = name.strip_prefix(LINKS) else { continue };
+            if name != link_name(node_id) && public_key_of(name.clone()).await == Some(key.public_key()) {
+                Self::remove(netlink, former_id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the link. An existing one keeps its peers, with their sessions.
     /// `own` are the source addresses of the node's own traffic.
     pub(super) async fn create(
         netlink: &Netlink,
@@ -286,7 +310,8 @@ impl WireGuard {
 /// Returns a peer's configuration. It keeps the endpoint from which the link has last heard it, unless the directory has
 /// another address for it than `before`.
 fn configuration(key: Key, peer: &Peer, before: Option<&Peer>, found: Option<&WireGuardPeer>) -> WireGuardPeer {
-    // Nothing is known from before after this node's own move. If both have moved, neither would hear the other again.
+    // `before` is missing after a restart, and after this node's own move. If the peer has moved at the same time, neither
+    // would hear the other at its learned endpoint again.
     let may_have_moved = before.is_none_or(|before| before.address != peer.address);
     let listed = peer.address.map(|address| SocketAddr::new(address, PORT));
     let learned = found.and_then(|found| found.endpoint);

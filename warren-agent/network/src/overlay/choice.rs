@@ -49,6 +49,7 @@ impl Network {
         if !has_other_nodes || kind != Overlay::Vxlan {
             self.remove_vxlan().await?;
         }
+        WireGuard::remove_former(netlink, node_id, &self.0.key).await?;
         if !has_other_nodes || kind != Overlay::WireGuard {
             WireGuard::remove(netlink, node_id).await?;
         }
