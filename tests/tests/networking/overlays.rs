@@ -80,10 +80,17 @@ fn wireguard_on_all_agents_becomes_the_setting_of_an_upgraded_cluster() {
 #[test]
 fn a_path_that_drops_large_packets_without_a_word_carries_smaller_ones() {
     let site = Site::new("overlay-narrow", 1, 1).and_cluster();
-    let rules = "table inet narrow { chain in { type filter hook input priority 0; udp dport 51820 meta length > 1400 drop; }; }";
+    let rules =
+        "table inet narrow { chain in { type filter hook input priority 0; iifname wire meta length > 1400 drop; }; }";
     for at in 0..2 {
+        // Otherwise TCP's segments cross a virtual link in one piece.
+        let _ = site.inside(at, || run("ip", &["link", "set", "wire", "gso_max_segs", "1"])).succeeded();
         let _ = site.inside(at, || run("nft", &[rules])).succeeded();
     }
+    // The agent gets this from the manager, outside the overlay.
+    let large = format!("--env=LARGE={}", "x".repeat(20_000));
+    site.world.create("large", 1, &["--constraint=node.hostname==node-1", &large], "exec sleep 600");
+
     let pair =
         Pair::new(&site.world, [&["--constraint=node.hostname==node-0"], &["--constraint=node.hostname==node-1"]]);
     for at in 0..2 {
@@ -109,4 +116,19 @@ fn only_a_single_node_leaves_wireguards_port_to_services() {
     site.power_off(1);
     until("the node is removed", || (site.world.warren_line("node rm node-1").code == 0).then_some(()));
     until("the port is free", || (publish(&site.world).code == 0).then_some(()));
+}
+
+#[test]
+fn a_removed_machine_that_joins_again_gets_wireguards_port_back() {
+    let mut site = Site::new("overlay-rejoin", 1, 1).and_cluster();
+    wait_for_links(&site, "wireguard");
+    site.kill(1, Daemon::Agent);
+    until("the node is removed", || (site.world.warren_line("node rm node-1").code == 0).then_some(()));
+
+    std::fs::remove_dir_all(site.machines[1].path("agent/identity")).expect("it exists");
+    let token = site.world.warren_line("cluster token create --role worker").succeeded();
+    let _ = site.cluster(1, &["join", "--token", token.trim(), &site.managers[0].address()]).succeeded();
+    site.start(1, Daemon::Agent);
+    site.wait_for_nodes(0, "READY", 2);
+    wait_until_all_meet(&serve_on_each(&site));
 }

@@ -151,11 +151,18 @@ const ANONYMOUS_BURST: NonZeroU32 = NonZeroU32::new(192 << 10).unwrap();
 const ANONYMOUS_RATE: NonZeroU32 = NonZeroU32::new(16 << 10).unwrap();
 /// Number of clients in the rate limiter above which idle ones are removed.
 const REMEMBERED: usize = 1024;
+/// Bytes of a TCP segment that fit into IPv6's smallest MTU. Some tunnels and mobile networks drop larger packets without a
+/// word, and a node behind one would never get a long message.
+const MAX_SEGMENT: u32 = 1220;
 
 /// Accepts connections to a manager and returns each after its TLS handshake. Peers without a certificate are admitted,
 /// without an identity; those whose certificate is expired or belongs to another cluster are rejected.
 #[must_use]
 pub fn incoming(listener: TcpListener, credentials: Credentials) -> ReceiverStream<io::Result<Incoming>> {
+    // The handshake tells clients, so this holds in both directions.
+    if let Err(error) = SockRef::from(&listener).set_tcp_mss(MAX_SEGMENT) {
+        tracing::warn!(%error, "the size of TCP segments could not be limited");
+    }
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
         let handshakes = Connections::new(at_most(HANDSHAKES), HANDSHAKES_OF_ONE);
