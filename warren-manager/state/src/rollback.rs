@@ -99,6 +99,12 @@ impl State {
         restores: u64,
         verdict: Option<v1::Verdict>,
     ) -> Result<EventDraft, Rejection> {
+        // The revision whose containers show where the new ones will listen. `restores` is 0 if none has all of the content,
+        // as when a port stays closed.
+        let model = match restores {
+            0 => self.revisions_of(&service.id).rfind(|it| it.spec == service.spec.container).map_or(0, |it| it.number),
+            number => number,
+        };
         self.note_rollback(&service, restores, verdict.as_ref());
         service.generation += 1;
         let revision = self.insert_revision(&service, self.revision);
@@ -108,7 +114,7 @@ impl State {
         let alike: BTreeSet<_> = alike.map(|it| it.number).collect();
         self.carry_over(&revision, |it| it.desired == Desired::Running && alike.contains(&it.revision.number));
         let draft = self.write_service(&service, Expected::Any, Trigger::Rollback { restores, verdict })?;
-        self.restore_listened_ports(&service.id, restores, service.generation);
+        self.restore_listened_ports(&service.id, model, service.generation);
         self.settle_job(&service.id);
         Ok(draft)
     }

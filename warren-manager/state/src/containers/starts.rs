@@ -104,6 +104,12 @@ mod tests {
         apply(&mut state, [Change::RollBack(back)]);
         assert_eq!(state.listened_ports(&web.id), Some(&[22, 80][..]));
 
+        // A stack's rollback has kept a port closed, so no earlier revision has exactly this content.
+        let mut restored = Service::clone(state.service(&web.id).expect("it exists"));
+        restored.spec.ports = vec![v1::Port { container_port: 80, ..Default::default() }];
+        apply(&mut state, [Change::RestoreService { service: Box::new(restored) }]);
+        assert_eq!(state.listened_ports(&web.id), Some(&[22, 80][..]));
+
         apply(&mut state, [Change::DeleteService { id: web.id.clone(), expected: Expected::Any, ports_stay: false }]);
         assert_eq!(state.listened_ports(&web.id), None);
     }
