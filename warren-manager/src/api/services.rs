@@ -110,7 +110,30 @@ impl Services {
 /// Returns the warnings about a service that was stored by itself, not with its stack.
 fn warnings(before: &State, after: &State, id: &str) -> Vec<String> {
     let mut warnings = second_writers::warnings_alone(before, after, id);
-    warnings.extend(after.service(&id.into()).and_then(|service| unreachable_target(after, service)));
+    if let Some(service) = after.service(&id.into()) {
+        warnings.extend(unreachable_target(after, service));
+        warnings.extend(bypassed_guards(after, service));
+    }
+    warnings
+}
+
+/// Names the public ports that lead to where an ingress admits only some clients.
+fn bypassed_guards(state: &State, service: &Service) -> Vec<String> {
+    let name = &service.spec.name;
+    let is_public = |port: &&v1::Port| port.host_port != 0 && port.host_ip.is_empty();
+    let mut warnings = Vec::new();
+    for port in service.spec.ports.iter().filter(is_public).filter(|port| port.protocol() != v1::Protocol::Udp) {
+        let is_same =
+            |backend: &v1::IngressBackend| backend.service_name == *name && backend.port == port.container_port;
+        for ingress in state.ingresses().filter(|ingress| ingress.stack == service.stack && ingress.spec.has_guard()) {
+            if ingress.spec.all_backends().any(is_same) {
+                let (number, guard) = (port.host_port, &ingress.spec.name);
+                warnings.push(format!(
+                    "port {number} bypasses the guard of ingress {guard}: everybody reaches {name} there"
+                ));
+            }
+        }
+    }
     warnings
 }
 

@@ -348,6 +348,7 @@ async fn assert_rolls_back(earlier: &[&str], current: &[&str], public: &[u32], c
 #[tokio::test(start_paused = true)]
 async fn a_rollback_opens_a_port_that_was_moved() {
     assert_rolls_back(&["80:80"], &["8080:8080"], &[80], &[]).await;
+    assert_rolls_back(&["8080:80", "8081:81"], &["8081:80", "8082:81"], &[8080, 8081], &[]).await;
     assert_rolls_back(&["8080:80", "127.0.0.1:9090:80"], &["8081:80", "127.0.0.1:9090:80"], &[8080], &[]).await;
 }
 
@@ -357,6 +358,36 @@ async fn a_rollback_names_a_removed_port_and_leaves_it_closed_whatever_else_has_
     assert_rolls_back(&["80:8080", "5432:5432"], &["80:3000"], &[80], &[5432]).await;
     assert_rolls_back(&["80:80", "5432:5432"], &["80:80", "443:443"], &[80], &[5432]).await;
     assert_rolls_back(&["9090:80", "8080:80"], &["8080:80"], &[8080], &[9090]).await;
+    assert_rolls_back(&["80:80", "8080:9000"], &["8080:80", "127.0.0.1:9000:9000"], &[80], &[8080]).await;
+    assert_rolls_back(&["5432:5432", "127.0.0.1:8080:80"], &["8080:80"], &[], &[5432]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_returns_gets_only_the_ports_that_its_stack_still_publishes() {
+    let manager = Manager::current().await;
+    manager.apply("", &[publishing(&["80:80", "8500:8500"])]).await;
+    let renamed = service_with("site", json!({"ports": [{"containerPort": 80, "hostPort": 80}]}));
+    manager.send(pruning("", &[renamed])).await.expect("applied");
+
+    let plan = manager.undo_stack(1).await.expect("rolled back");
+    assert_eq!(Vec::from_iter(manager.stored("web").spec.ports.iter().map(|port| port.host_port)), [80, 0]);
+    let warnings = Vec::from_iter(plan.objects.into_iter().flat_map(|object| object.warnings));
+    assert_eq!(warnings, ["port 8500/tcp of web stays closed or on loopback: to open it, publish it again"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_port_that_is_published_beside_the_guard_of_an_ingress_is_named() {
+    let manager = Manager::current().await;
+    let Spec::Ingress(open) = ingress("site", "a.example", "web") else { unreachable!() };
+    let guarded = Spec::Ingress(v1::IngressSpec { allowed_clients: vec!["192.0.2.1".to_owned()], ..open });
+    manager.apply("", &[publishing(&[]), guarded]).await;
+
+    let bypass = "port 8081 bypasses the guard of ingress site: everybody reaches web there";
+    for (port, expected) in [("8080:81", &[][..]), ("8081:80", &[bypass]), ("127.0.0.1:8082:80", &[])] {
+        let Spec::Service(spec) = publishing(&[port]) else { unreachable!() };
+        let request = v1::UpdateServiceRequest { service: "web".to_owned(), spec: Some(spec), ..Default::default() };
+        assert_eq!(manager.services().update_service(request).await.expect("updated").into_inner().warnings, expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,7 +62,8 @@ impl Planner<'_> {
             {
                 step.warnings.push(format!("{name} returns to a version that had problems ({})", failed.message()));
             }
-            step.warnings.extend(guards::warnings(object, self.known(name)));
+            step.warnings
+                .extend(guards::warnings(object, self.after.object_named(self.stack, name.kind(), &name.name)));
             self.applied.insert((rank(name), index), step);
         }
         let reached = guards::reached_services(&objects);
@@ -208,9 +209,7 @@ impl Planner<'_> {
         let known = self.before.service_named(self.stack, &spec.name).filter(|known| known.spec.kind() == spec.kind());
         // The history has the stack as an `up` found it, perhaps stopped. A rollback must not take it down.
         spec.stopped &= known.is_some_and(|known| known.spec.stopped);
-        if let Some(known) = known {
-            spec.keep_ports_closed(&known.spec);
-        }
+        guards::close_ports(&mut spec, self.before, self.stack);
         if known.is_none_or(|known| known.spec != spec) {
             // The manager's policy may have become stricter.
             checks::validated(self.admission, self.stack, Some(spec.to_proto()))?;

@@ -11,12 +11,12 @@ use crate::{ServiceSpec, protocol_name};
 impl ServiceSpec {
     /// Closes the public ports of this earlier spec that `current` has on loopback, or has removed.
     pub fn keep_ports_closed(&mut self, current: &Self) {
-        let reopened = reopened_ports(&self.ports, &current.ports);
+        let public = still_public(&self.ports, &current.ports);
         // In the host's network, all of its ports are open anyway.
         let is_on_host = current.container.network() == v1::NetworkMode::Host;
 
         for (position, mut port) in mem::take(&mut self.ports).into_iter().enumerate() {
-            if is_public(&port) && !reopened.contains(&position) {
+            if is_public(&port) && !public.contains(&position) {
                 if let Some(address) = loopback_address(&current.ports, &port) {
                     address.clone_into(&mut port.host_ip);
                 } else if !is_on_host {
@@ -51,32 +51,54 @@ impl ServiceSpec {
     }
 }
 
+/// What shows that a current port has taken the place of an earlier one.
+#[derive(Clone, Copy)]
+enum Succession {
+    Unchanged,
+    NewHostPort,
+    NewContainerPort,
+    /// Both numbers are new, but it is the only public port of both revisions.
+    OnlyPort,
+}
+
 /// Returns the positions of the `earlier` public ports whose place a `current` public port has taken.
-fn reopened_ports(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
-    let candidates = Vec::from_iter(earlier.iter().enumerate().filter(|(_, port)| is_public(port)));
-    let mut successors = Vec::from_iter(current.iter().filter(|port| is_public(port)));
-
-    // A service's only public port may have changed both of its numbers. It has not moved if it is still declared.
-    if let ([(position, only)], [_]) = (candidates.as_slice(), successors.as_slice())
-        && !current.iter().any(|port| has_same_container_port(port, only) || has_same_host_port(port, only))
-    {
-        return BTreeSet::from([*position]);
-    }
-
-    let mut reopened = BTreeSet::new();
-    // Host ports first: of two that have led to one container port, the one that is left must be chosen.
-    for is_successor in [has_same_host_port, has_same_container_port] {
-        for (position, port) in &candidates {
-            if reopened.contains(position) {
+fn still_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
+    use Succession::{NewContainerPort, NewHostPort, OnlyPort, Unchanged};
+    let mut unmatched = Vec::from_iter(current.iter().filter(|port| is_public(port)));
+    let mut positions = BTreeSet::new();
+    // The surest sign first, because each current port is matched once.
+    for succession in [Unchanged, NewHostPort, NewContainerPort, OnlyPort] {
+        for (position, port) in earlier.iter().enumerate() {
+            if !is_public(port) || positions.contains(&position) {
                 continue;
             }
-            if let Some(found) = successors.iter().position(|successor| is_successor(successor, port)) {
-                successors.remove(found);
-                reopened.insert(*position);
+            if let Some(found) = unmatched.iter().position(|next| succession.holds(port, next, earlier, current)) {
+                unmatched.remove(found);
+                positions.insert(position);
             }
         }
     }
-    reopened
+    positions
+}
+
+impl Succession {
+    /// Whether it holds between a `port` of `earlier` and the `next` one of `current`.
+    fn holds(self, port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
+        // Another container port takes its place only if that has not been published beside it.
+        let was_beside = earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next));
+        let may_be_replaced = !was_beside && loopback_address(current, port).is_none();
+        match self {
+            Self::Unchanged => has_same_host_port(port, next) && has_same_container_port(port, next),
+            Self::NewHostPort => has_same_container_port(port, next),
+            Self::NewContainerPort => may_be_replaced && has_same_host_port(port, next),
+            Self::OnlyPort => {
+                let has_one = |ports: &[Port]| ports.iter().filter(|port| is_public(port)).count() == 1;
+                let is_still_declared = current.iter().any(|other| has_same_container_port(other, port));
+                let is_alike = protocol_name(port) == protocol_name(next);
+                may_be_replaced && is_alike && !is_still_declared && has_one(earlier) && has_one(current)
+            }
+        }
+    }
 }
 
 /// Returns the address to which `current` restricts the same host port or the same container port; of several, the last.

@@ -1,11 +1,11 @@
-//! The settings by which ingresses keep strangers out. A rollback undoes a release, and leaves these as they are.
+//! The settings by which ingresses and ports keep strangers out. A rollback undoes a release, and leaves these as they are.
 
 use std::collections::BTreeSet;
 
-use warren_proto::v1::IngressSpec;
+use warren_proto::v1::{IngressSpec, Port, PublishMode};
 use warren_spec::Stack;
 
-use crate::state::{Object, RecordedObject, RecordedObjects, State};
+use crate::state::{Object, RecordedObject, RecordedObjects, ServiceSpec, State};
 
 /// Gives the earlier spec of an ingress each guard that its current one has.
 pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
@@ -34,19 +34,40 @@ pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
     }
 }
 
-/// Says in what an object stays more closed than its `earlier` record was.
-pub(super) fn warnings(earlier: &RecordedObject, current: Option<Object<'_>>) -> Vec<String> {
-    match (earlier, current) {
-        (RecordedObject::Service(earlier), Some(Object::Service(current))) => {
-            let mut restored = earlier.spec.clone();
-            restored.keep_ports_closed(&current.spec);
-            restored.closed_ports(&earlier.spec)
+/// Closes the ports of a service's earlier spec that its stack has closed since. A host port may have passed to another
+/// service, as when this one was renamed.
+pub(super) fn close_ports(earlier: &mut ServiceSpec, state: &State, stack: &Stack) {
+    let mut current = match state.service_named(stack, &earlier.name) {
+        Some(service) => service.spec.clone(),
+        None => {
+            let mut removed = earlier.clone();
+            removed.ports.clear();
+            removed
         }
-        (RecordedObject::Ingress(earlier), Some(Object::Ingress(current))) => {
-            let mut restored = earlier.spec.clone();
-            keep(&mut restored, &current.spec);
-            let warning = format!("ingress {} keeps the guards that it has now: to drop them, apply it", restored.name);
-            if restored == earlier.spec { Vec::new() } else { vec![warning] }
+    };
+    let others = state.services().filter(|other| other.stack == *stack && other.spec.name != earlier.name);
+    for port in others.flat_map(|other| &other.spec.ports) {
+        // In host mode, two services can have one port.
+        let is_exclusive = port.host_port != 0 && port.publish_mode() != PublishMode::Host;
+        let is_same = |own: &Port| own.host_port == port.host_port && own.protocol() == port.protocol();
+        if is_exclusive && earlier.ports.iter().any(is_same) {
+            current.ports.push(port.clone());
+        }
+    }
+    earlier.keep_ports_closed(&current);
+}
+
+/// Says in what a `restored` object stays more closed than its `earlier` record was.
+pub(super) fn warnings(earlier: &RecordedObject, restored: Option<Object<'_>>) -> Vec<String> {
+    match (earlier, restored) {
+        (RecordedObject::Service(earlier), Some(Object::Service(restored))) => {
+            restored.spec.closed_ports(&earlier.spec)
+        }
+        (RecordedObject::Ingress(earlier), Some(Object::Ingress(restored))) => {
+            let mut guarded = earlier.spec.clone();
+            keep(&mut guarded, &restored.spec);
+            let warning = format!("ingress {} keeps the guards that it has now: to drop them, apply it", guarded.name);
+            if guarded == earlier.spec { Vec::new() } else { vec![warning] }
         }
         _ => Vec::new(),
     }
