@@ -109,6 +109,14 @@ impl v1::ServiceEntry {
     }
 }
 
+impl v1::Port {
+    /// Whether it is published on all addresses.
+    #[must_use]
+    pub fn is_public(&self) -> bool {
+        self.host_port != 0 && self.host_ip.is_empty()
+    }
+}
+
 impl v1::Endpoint {
     /// Returns this endpoint's counterpart of its service's port; `None` if there is none. They differ if the service
     /// has changed since the container was created: the counterpart has the same published port or, if that is 0, the

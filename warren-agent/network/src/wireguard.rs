@@ -97,7 +97,7 @@ fn start_device(name: &str) -> io::Result<()> {
         .process_group(0)
         .spawn()?;
     let deadline = Instant::now() + START;
-    while UnixStream::connect(socket(name)).is_err() {
+    while !has_device(name) {
         if let Some(status) = child.try_wait()? {
             return Err(io::Error::other(format!("the userspace WireGuard process exited with {status}")));
         }
@@ -164,33 +164,35 @@ async fn run_blocking<T: Send + 'static>(
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())).map_err(failed)
 }
 
-/// Creates an interface, in the kernel if possible. An encryption process that is already running is reused.
-fn interface(name: &str) -> Result<Interface, WireguardInterfaceError> {
-    let userspace = || Ok(Arc::new(WGApi::<Userspace>::new(name)?) as Interface);
-    if UnixStream::connect(socket(name)).is_ok() {
-        return userspace();
+/// Whether an encryption process serves a link.
+fn has_device(name: &str) -> bool {
+    UnixStream::connect(socket(name)).is_ok()
+}
+
+/// Returns the interface of a link that exists.
+fn open(name: &str) -> Result<Interface, WireguardInterfaceError> {
+    if has_device(name) {
+        Ok(Arc::new(WGApi::<Userspace>::new(name)?))
+    } else {
+        Ok(Arc::new(WGApi::<Kernel>::new(name)?))
     }
-    let mut kernel = WGApi::<Kernel>::new(name)?;
-    match kernel.create_interface() {
-        Ok(()) => Ok(Arc::new(kernel)),
-        Err(error) => {
-            tracing::warn!(%error, "this kernel does not support WireGuard: using the slower userspace implementation");
-            start_device(name)?;
-            userspace()
-        }
+}
+
+/// Creates a link, in the kernel if possible. An encryption process that is already running is reused.
+fn create_link(name: &str) -> Result<(), WireguardInterfaceError> {
+    if !has_device(name)
+        && let Err(error) = WGApi::<Kernel>::new(name)?.create_interface()
+    {
+        tracing::warn!(%error, "this kernel does not support WireGuard: using the slower userspace implementation");
+        start_device(name)?;
     }
+    Ok(())
 }
 
 /// Returns the public key of a link; `None` if it is not a WireGuard link, or has no key.
 async fn public_key_of(name: String) -> Option<Key> {
-    let read = run_blocking(move || {
-        if UnixStream::connect(socket(&name)).is_ok() {
-            WGApi::<Userspace>::new(name)?.read_interface_data()
-        } else {
-            WGApi::<Kernel>::new(name)?.read_interface_data()
-        }
-    });
-    Some(read.await.ok()?.private_key?.public_key())
+    let found = run_blocking(move || open(&name)?.read_interface_data()).await.ok()?;
+    Some(found.private_key?.public_key())
 }
 
 impl WireGuard {
@@ -224,7 +226,7 @@ impl WireGuard {
     ) -> Result<Self, Error> {
         let name = link_name(node_id);
         let existing = netlink.link(&name).await?;
-        let existing = existing.filter(|link| link.is_wireguard || UnixStream::connect(socket(&name)).is_ok());
+        let existing = existing.filter(|link| link.is_wireguard || has_device(&name));
         if existing.is_none() {
             Self::remove(netlink, node_id).await?;
             // The userspace implementation would share the port, and take the other program's packets.
@@ -237,7 +239,8 @@ impl WireGuard {
         let has_mtu = existing.is_some_and(|link| link.mtu == mtu);
         let (named, key) = (name.clone(), key.clone());
         let interface = run_blocking(move || {
-            let interface = interface(&named)?;
+            create_link(&named)?;
+            let interface = open(&named)?;
             let found = interface.read_interface_data()?;
             let has_key = found.private_key.is_some_and(|found| found.public_key() == key.public_key());
             if !(has_mtu && has_key && found.listen_port == PORT) {
@@ -254,7 +257,7 @@ impl WireGuard {
             Ok(interface)
         });
         let interface = interface.await?;
-        let is_userspace = UnixStream::connect(socket(&name)).is_ok();
+        let is_userspace = has_device(&name);
         let link = netlink.set_up(&name).await?;
         Ok(Self { interface, is_userspace, name, link, own })
     }

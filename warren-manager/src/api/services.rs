@@ -3,7 +3,7 @@
 mod batches;
 mod old_clients;
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use tonic::{Request, Response, Status, Streaming};
 use warren_proto::v1::{self, services_server};
@@ -120,13 +120,15 @@ fn warnings(before: &State, after: &State, id: &str) -> Vec<String> {
 /// Names the public ports that lead to where an ingress admits only some clients.
 fn bypassed_guards(state: &State, service: &Service) -> Vec<String> {
     let name = &service.spec.name;
-    let is_public = |port: &&v1::Port| port.host_port != 0 && port.host_ip.is_empty();
     let mut warnings = Vec::new();
-    for port in service.spec.ports.iter().filter(is_public).filter(|port| port.protocol() != v1::Protocol::Udp) {
-        let is_same =
-            |backend: &v1::IngressBackend| backend.service_name == *name && backend.port == port.container_port;
-        for ingress in state.ingresses().filter(|ingress| ingress.stack == service.stack && ingress.spec.has_guard()) {
-            if ingress.spec.all_backends().any(is_same) {
+    for ingress in state.ingresses() {
+        if ingress.stack != service.stack || !ingress.spec.has_guard() {
+            continue;
+        }
+        let backends = ingress.spec.all_backends().filter(|backend| backend.service_name == *name);
+        let guarded = BTreeSet::from_iter(backends.map(|backend| backend.port));
+        for port in &service.spec.ports {
+            if port.is_public() && port.protocol() != v1::Protocol::Udp && guarded.contains(&port.container_port) {
                 let (number, guard) = (port.host_port, &ingress.spec.name);
                 warnings.push(format!(
                     "port {number} bypasses the guard of ingress {guard}: everybody reaches {name} there"

@@ -293,7 +293,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
 /// Docker publishes the ports of an IPv4 container over IPv6 too, with a proxy. The kernel cannot forward between the
 /// families, so here the container needs an address. Not before schema 19: a downgraded agent could not read its cache.
 pub(crate) fn ipv6_for_ports(state: &State, spec: &v1::ContainerSpec, ports: &[v1::Port]) -> Option<bool> {
-    let publishes = ports.iter().any(|port| port.host_port != 0 && port.host_ip.is_empty());
+    let publishes = ports.iter().any(v1::Port::is_public);
     (spec.ipv4_only && spec.docker_defaults && publishes && state.schema() >= SCHEMA_19).then_some(true)
 }
 

@@ -39,7 +39,7 @@ impl State {
             mount.version = earlier.unwrap_or(0);
         }
         if self.schema() >= SCHEMA_21 {
-            spec.keep_ports_closed(&service.spec);
+            spec.keep_ports_closed(&service.spec.ports, service.spec.container.network());
         } else {
             spec.keep_ports_on_loopback(&service.spec);
         }

@@ -339,7 +339,7 @@ async fn assert_rolls_back(earlier: &[&str], current: &[&str], public: &[u32], c
             manager.undo("web", 1).await.expect("rolled back").warnings
         };
         let web = manager.stored("web");
-        let open = web.spec.ports.iter().filter(|port| port.host_port != 0 && port.host_ip.is_empty());
+        let open = web.spec.ports.iter().filter(|port| port.is_public());
         assert_eq!(Vec::from_iter(open.map(|port| port.host_port)), public, "{earlier:?} after {current:?}");
         assert_eq!(warnings, Vec::from_iter(closed.iter().map(warning)));
     }

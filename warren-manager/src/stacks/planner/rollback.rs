@@ -209,7 +209,7 @@ impl Planner<'_> {
         let known = self.before.service_named(self.stack, &spec.name).filter(|known| known.spec.kind() == spec.kind());
         // The history has the stack as an `up` found it, perhaps stopped. A rollback must not take it down.
         spec.stopped &= known.is_some_and(|known| known.spec.stopped);
-        guards::close_ports(&mut spec, self.before, self.stack);
+        self.before.keep_ports_of_stack_closed(self.stack, &mut spec);
         if known.is_none_or(|known| known.spec != spec) {
             // The manager's policy may have become stricter.
             checks::validated(self.admission, self.stack, Some(spec.to_proto()))?;

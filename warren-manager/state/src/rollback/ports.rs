@@ -5,19 +5,41 @@
 use std::{collections::BTreeSet, mem};
 
 use warren_proto::v1::{self, Port};
+use warren_spec::Stack;
 
-use crate::{ServiceSpec, protocol_name};
+use crate::{ServiceSpec, State, protocol_name, services::is_on_all_nodes};
+
+impl State {
+    /// Closes the ports of a service's `earlier` spec that its stack has closed since. The service may be gone.
+    pub fn keep_ports_of_stack_closed(&self, stack: &Stack, earlier: &mut ServiceSpec) {
+        let (mut current, network) = match self.service_named(stack, &earlier.name) {
+            Some(service) => (service.spec.ports.clone(), service.spec.container.network()),
+            None => (Vec::new(), earlier.container.network()),
+        };
+        // A host port may have passed to another service, as when this one was renamed.
+        let others = self.services().filter(|other| other.stack == *stack && other.spec.name != earlier.name);
+        for port in others.flat_map(|other| &other.spec.ports) {
+            // In host mode, two services can have one port.
+            let is_exclusive = port.host_port != 0 && is_on_all_nodes(port);
+            if is_exclusive && earlier.ports.iter().any(|own| has_same_host_port(own, port)) {
+                current.push(port.clone());
+            }
+        }
+        earlier.keep_ports_closed(&current, network);
+    }
+}
 
 impl ServiceSpec {
-    /// Closes the public ports of this earlier spec that `current` has on loopback, or has removed.
-    pub fn keep_ports_closed(&mut self, current: &Self) {
-        let public = still_public(&self.ports, &current.ports);
+    /// Closes the public ports of this earlier spec that the `current` ports have on loopback, or lack. `network` is the
+    /// current one too.
+    pub(super) fn keep_ports_closed(&mut self, current: &[Port], network: v1::NetworkMode) {
+        let public = still_public(&self.ports, current);
         // In the host's network, all of its ports are open anyway.
-        let is_on_host = current.container.network() == v1::NetworkMode::Host;
+        let is_on_host = network == v1::NetworkMode::Host;
 
         for (position, mut port) in mem::take(&mut self.ports).into_iter().enumerate() {
-            if is_public(&port) && !public.contains(&position) {
-                if let Some(address) = loopback_address(&current.ports, &port) {
+            if port.is_public() && !public.contains(&position) {
+                if let Some(address) = loopback_address(current, &port) {
                     address.clone_into(&mut port.host_ip);
                 } else if !is_on_host {
                     port.host_port = 0;
@@ -64,12 +86,17 @@ enum Succession {
 /// Returns the positions of the `earlier` public ports whose place a `current` public port has taken.
 fn still_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
     use Succession::{NewContainerPort, NewHostPort, OnlyPort, Unchanged};
-    let mut unmatched = Vec::from_iter(current.iter().filter(|port| is_public(port)));
-    let mut positions = BTreeSet::new();
+    let mut unmatched = Vec::from_iter(current.iter().filter(|port| port.is_public()));
     // The surest sign first, because each current port is matched once.
-    for succession in [Unchanged, NewHostPort, NewContainerPort, OnlyPort] {
+    let mut successions = vec![Unchanged, NewHostPort, NewContainerPort];
+    if unmatched.len() == 1 && earlier.iter().filter(|port| port.is_public()).count() == 1 {
+        successions.push(OnlyPort);
+    }
+
+    let mut positions = BTreeSet::new();
+    for succession in successions {
         for (position, port) in earlier.iter().enumerate() {
-            if !is_public(port) || positions.contains(&position) {
+            if !port.is_public() || positions.contains(&position) {
                 continue;
             }
             if let Some(found) = unmatched.iter().position(|next| succession.holds(port, next, earlier, current)) {
@@ -84,21 +111,24 @@ fn still_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
 impl Succession {
     /// Whether it holds between a `port` of `earlier` and the `next` one of `current`.
     fn holds(self, port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
-        // Another container port takes its place only if that has not been published beside it.
-        let was_beside = earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next));
-        let may_be_replaced = !was_beside && loopback_address(current, port).is_none();
         match self {
             Self::Unchanged => has_same_host_port(port, next) && has_same_container_port(port, next),
             Self::NewHostPort => has_same_container_port(port, next),
-            Self::NewContainerPort => may_be_replaced && has_same_host_port(port, next),
+            Self::NewContainerPort => has_same_host_port(port, next) && may_replace(port, next, earlier, current),
             Self::OnlyPort => {
-                let has_one = |ports: &[Port]| ports.iter().filter(|port| is_public(port)).count() == 1;
                 let is_still_declared = current.iter().any(|other| has_same_container_port(other, port));
                 let is_alike = protocol_name(port) == protocol_name(next);
-                may_be_replaced && is_alike && !is_still_declared && has_one(earlier) && has_one(current)
+                is_alike && !is_still_declared && may_replace(port, next, earlier, current)
             }
         }
     }
+}
+
+/// Whether `next`, which leads to another container port, can be the successor of `port`. It cannot if `earlier` has
+/// published both container ports, or if `port` lives on in `current`, on loopback.
+fn may_replace(port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
+    let was_beside = earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next));
+    !was_beside && loopback_address(current, port).is_none()
 }
 
 /// Returns the address to which `current` restricts the same host port or the same container port; of several, the last.
@@ -109,11 +139,6 @@ fn loopback_address<'a>(current: &'a [Port], port: &Port) -> Option<&'a str> {
         overlaps && !other.host_ip.is_empty()
     })?;
     Some(&restricted.host_ip)
-}
-
-/// Whether a port is published on all addresses.
-fn is_public(port: &Port) -> bool {
-    port.host_port != 0 && port.host_ip.is_empty()
 }
 
 fn has_same_host_port(one: &Port, other: &Port) -> bool {

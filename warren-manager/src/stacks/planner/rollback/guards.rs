@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use warren_proto::v1::{IngressSpec, Port, PublishMode};
+use warren_proto::v1::IngressSpec;
 use warren_spec::Stack;
 
-use crate::state::{Object, RecordedObject, RecordedObjects, ServiceSpec, State};
+use crate::state::{Object, RecordedObject, RecordedObjects, State};
 
 /// Gives the earlier spec of an ingress each guard that its current one has.
 pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
@@ -32,29 +32,6 @@ pub(super) fn keep(earlier: &mut IngressSpec, current: &IngressSpec) {
             restored.client_ca_secret.clone_from(&tls.client_ca_secret);
         }
     }
-}
-
-/// Closes the ports of a service's earlier spec that its stack has closed since. A host port may have passed to another
-/// service, as when this one was renamed.
-pub(super) fn close_ports(earlier: &mut ServiceSpec, state: &State, stack: &Stack) {
-    let mut current = match state.service_named(stack, &earlier.name) {
-        Some(service) => service.spec.clone(),
-        None => {
-            let mut removed = earlier.clone();
-            removed.ports.clear();
-            removed
-        }
-    };
-    let others = state.services().filter(|other| other.stack == *stack && other.spec.name != earlier.name);
-    for port in others.flat_map(|other| &other.spec.ports) {
-        // In host mode, two services can have one port.
-        let is_exclusive = port.host_port != 0 && port.publish_mode() != PublishMode::Host;
-        let is_same = |own: &Port| own.host_port == port.host_port && own.protocol() == port.protocol();
-        if is_exclusive && earlier.ports.iter().any(is_same) {
-            current.ports.push(port.clone());
-        }
-    }
-    earlier.keep_ports_closed(&current);
 }
 
 /// Says in what a `restored` object stays more closed than its `earlier` record was.
