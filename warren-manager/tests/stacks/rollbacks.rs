@@ -360,12 +360,13 @@ async fn a_rollback_names_a_removed_port_and_leaves_it_closed_whatever_else_has_
     assert_rolls_back(&["9090:80", "8080:80"], &["8080:80"], &[8080], &[9090]).await;
     assert_rolls_back(&["80:80", "8080:9000"], &["8080:80", "127.0.0.1:9000:9000"], &[80], &[8080]).await;
     assert_rolls_back(&["5432:5432", "127.0.0.1:8080:80"], &["8080:80"], &[], &[5432]).await;
+    assert_rolls_back(&["9229:9229", "0:80"], &["80:80"], &[], &[9229]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_service_that_returns_gets_only_the_ports_that_its_stack_still_publishes() {
     let manager = Manager::current().await;
-    manager.apply("", &[publishing(&["80:80", "8500:8500"])]).await;
+    manager.apply("", &[publishing(&["80:3000", "8500:80"])]).await;
     let renamed = service_with("site", json!({"ports": [{"containerPort": 80, "hostPort": 80}]}));
     manager.send(pruning("", &[renamed])).await.expect("applied");
 

@@ -21,8 +21,9 @@ impl State {
         for port in others.flat_map(|other| &other.spec.ports) {
             // In host mode, two services can have one port.
             let is_exclusive = port.host_port != 0 && is_on_all_nodes(port);
-            if is_exclusive && earlier.ports.iter().any(|own| has_same_host_port(own, port)) {
-                current.push(port.clone());
+            if is_exclusive && let Some(own) = earlier.ports.iter().find(|own| has_same_host_port(own, port)) {
+                // The other service's container port says nothing about this one's.
+                current.push(Port { container_port: own.container_port, ..port.clone() });
             }
         }
         earlier.keep_ports_closed(&current, network);
@@ -33,7 +34,7 @@ impl ServiceSpec {
     /// Closes the public ports of this earlier spec that the `current` ports have on loopback, or lack. `network` is the
     /// current one too.
     pub(super) fn keep_ports_closed(&mut self, current: &[Port], network: v1::NetworkMode) {
-        let public = still_public(&self.ports, current);
+        let public = may_be_public(&self.ports, current);
         // In the host's network, all of its ports are open anyway.
         let is_on_host = network == v1::NetworkMode::Host;
 
@@ -79,12 +80,12 @@ enum Succession {
     Unchanged,
     NewHostPort,
     NewContainerPort,
-    /// Both numbers are new, but it is the only public port of both revisions.
+    /// Each is the only public port of its revision, and leads to a container port that the other revision lacks.
     OnlyPort,
 }
 
 /// Returns the positions of the `earlier` public ports whose place a `current` public port has taken.
-fn still_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
+fn may_be_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
     use Succession::{NewContainerPort, NewHostPort, OnlyPort, Unchanged};
     let mut unmatched = Vec::from_iter(current.iter().filter(|port| port.is_public()));
     // The surest sign first, because each current port is matched once.
@@ -114,21 +115,21 @@ impl Succession {
         match self {
             Self::Unchanged => has_same_host_port(port, next) && has_same_container_port(port, next),
             Self::NewHostPort => has_same_container_port(port, next),
-            Self::NewContainerPort => has_same_host_port(port, next) && may_replace(port, next, earlier, current),
+            Self::NewContainerPort if !has_same_host_port(port, next) => false,
+            Self::NewContainerPort => {
+                // A container port that was published beside the earlier one has not replaced it.
+                let was_beside =
+                    earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next));
+                !was_beside && loopback_address(current, port).is_none()
+            }
             Self::OnlyPort => {
                 let is_still_declared = current.iter().any(|other| has_same_container_port(other, port));
+                let was_declared = earlier.iter().any(|other| has_same_container_port(other, next));
                 let is_alike = protocol_name(port) == protocol_name(next);
-                is_alike && !is_still_declared && may_replace(port, next, earlier, current)
+                is_alike && !is_still_declared && !was_declared && loopback_address(current, port).is_none()
             }
         }
     }
-}
-
-/// Whether `next`, which leads to another container port, can be the successor of `port`. It cannot if `earlier` has
-/// published both container ports, or if `port` lives on in `current`, on loopback.
-fn may_replace(port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
-    let was_beside = earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next));
-    !was_beside && loopback_address(current, port).is_none()
 }
 
 /// Returns the address to which `current` restricts the same host port or the same container port; of several, the last.
