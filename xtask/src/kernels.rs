@@ -158,9 +158,9 @@ pub(crate) static KERNELS: [Kernel; 4] = [
     Kernel { version: "backports", suite: "trixie-backports", processors: 1, short: &[SHORT], boots: &[DEFAULT_BOOT] },
 ];
 
-/// Timeout of a boot and its tests. Emulation is slow: they take eight minutes, and several times as long on a slow or
-/// busy machine.
-const TIMEOUT: Duration = Duration::from_secs(2400);
+/// How long a machine may print nothing, which is as long as one test may take. A whole boot has no limit: it takes from ten
+/// minutes to an hour, depending on the kernel and on the machine that emulates it.
+const MAX_SILENCE: Duration = Duration::from_secs(1200);
 /// Time after which a kernel that has not started the tests counts as crashed. That usually takes under half a minute.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -415,12 +415,19 @@ fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) ->
     }
     let mut qemu = qemu.stdin(Stdio::null()).stdout(File::create(&log)?).spawn()?;
     let console = || fs::read(&log).map(|printed| String::from_utf8_lossy(&printed).replace('\r', ""));
+    let (mut length, mut printed_at) = (0, began);
     let ended = loop {
         if qemu.try_wait()?.is_some() {
             break true;
         }
-        let timeout = if console()?.contains(STARTED) { TIMEOUT } else { START_TIMEOUT };
-        if began.elapsed() > timeout {
+        let printed = console()?;
+        if printed.len() != length {
+            (length, printed_at) = (printed.len(), Instant::now());
+        }
+        let (since, timeout) =
+            if printed.contains(STARTED) { (printed_at, MAX_SILENCE) } else { (began, START_TIMEOUT) };
+        if since.elapsed() > timeout {
+            println!("    Linux {} has made no progress for {} s, and is stopped", kernel.version, timeout.as_secs());
             qemu.kill()?;
             qemu.wait()?;
             break false;
