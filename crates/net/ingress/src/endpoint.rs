@@ -143,7 +143,7 @@ struct Unused {
 #[derive(Debug)]
 pub(crate) struct Busy {
     endpoint: Arc<Endpoint>,
-    /// `None` only while this is dropped.
+    /// `None` if the connection has ended.
     sender: Option<http1::SendRequest<Body>>,
     /// The thread that receives and sends its data.
     thread: ThreadId,
@@ -414,13 +414,21 @@ impl Endpoint {
                 (sender, thread::current().id())
             }
         };
-        let sent = sender.try_send_request(request).await;
-        let response = sent.map_err(|error| Failure::of(error, is_reused))?;
+        let sent = sender.try_send_request(request);
+        // If another thread has just ended the connection, the request may stay in its queue until the sender is dropped
+        // (hyperium/hyper#4122).
+        let sender = if sender.is_closed() {
+            drop(sender);
+            None
+        } else {
+            Some(sender)
+        };
+        let response = sent.await.map_err(|error| Failure::of(error, is_reused))?;
         if is_reused && reuse == Reuse::Any && is_idle_timeout(&response) {
             return Err(Failure::closed_idle());
         }
         self.responded();
-        Ok((response, Busy { endpoint: Arc::clone(self), sender: Some(sender), thread }))
+        Ok((response, Busy { endpoint: Arc::clone(self), sender, thread }))
     }
 
     /// Returns an HTTP/2 connection of this thread with a free stream.
@@ -499,16 +507,28 @@ pub(crate) fn keep_alive(stream: &TcpStream) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Whether a thread takes the unused connection of another one, with this many requests in progress.
-    async fn is_shared(requests: usize) -> bool {
-        let endpoint =
-            Arc::new(Endpoint::new(([127, 0, 0, 1], 1).into(), String::new(), String::new(), true, Arc::default()));
-        let (io, _container) = tokio::io::duplex(64);
+    fn unreachable_endpoint() -> Arc<Endpoint> {
+        Arc::new(Endpoint::new(([127, 0, 0, 1], 0).into(), String::new(), String::new(), true, Arc::default()))
+    }
+
+    fn another_thread() -> ThreadId {
+        thread::spawn(|| thread::current().id()).join().expect("no panic")
+    }
+
+    /// Gives an endpoint an unused connection of a thread, and returns the container's end.
+    async fn add_unused(endpoint: &Arc<Endpoint>, thread: ThreadId) -> tokio::io::DuplexStream {
+        let (io, container) = tokio::io::duplex(64);
         let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await.expect("it sends nothing");
         tokio::spawn(connection);
         sender.ready().await.expect("it is open");
-        let thread = thread::spawn(|| thread::current().id()).join().expect("no panic");
-        drop(Busy { endpoint: Arc::clone(&endpoint), sender: Some(sender), thread });
+        drop(Busy { endpoint: Arc::clone(endpoint), sender: Some(sender), thread });
+        container
+    }
+
+    /// Whether a thread takes the unused connection of another one, with this many requests in progress.
+    async fn is_shared(requests: usize) -> bool {
+        let endpoint = unreachable_endpoint();
+        let _container = add_unused(&endpoint, another_thread()).await;
         let _requests: Vec<_> = (0..requests).map(|_| endpoint.begin(usize::MAX)).collect();
         endpoint.unused(IDLE).is_some()
     }
@@ -517,5 +537,20 @@ mod tests {
     async fn threads_share_connections_only_if_the_container_has_few_requests() {
         assert!(is_shared(FEW_REQUESTS).await);
         assert!(!is_shared(FEW_REQUESTS + 1).await);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_request_is_not_lost_when_another_thread_ends_its_connection_at_that_moment() {
+        let (endpoint, thread, mut spins) = (unreachable_endpoint(), another_thread(), 0_u32);
+        for round in 0..20_000 {
+            let container = add_unused(&endpoint, thread).await;
+            let request = Request::new(crate::body::empty());
+            drop(container);
+            (0..spins).for_each(|_| std::hint::spin_loop());
+            let sent = timeout(Duration::from_secs(10), endpoint.send(request, Reuse::Any)).await;
+            let Ok(Err(failure)) = sent else { panic!("request {round} has not failed") };
+            // Seeks the moment at which the connection ends.
+            spins = if failure.is_reused { (spins + 8).min(5000) } else { spins.saturating_sub(8) };
+        }
     }
 }
