@@ -158,9 +158,9 @@ pub(crate) static KERNELS: [Kernel; 4] = [
     Kernel { version: "backports", suite: "trixie-backports", processors: 1, short: &[SHORT], boots: &[DEFAULT_BOOT] },
 ];
 
-/// How long a machine may print nothing, which is as long as one test may take. A whole boot has no limit: it takes from ten
-/// minutes to an hour, depending on the kernel and on the machine that emulates it.
-const MAX_SILENCE: Duration = Duration::from_secs(1200);
+/// How long one test may take. A whole boot has no limit: it takes from ten minutes to an hour, depending on the kernel and
+/// on the machine that emulates it.
+const TEST_TIMEOUT: Duration = Duration::from_secs(1200);
 /// Time after which a kernel that has not started the tests counts as crashed. That usually takes under half a minute.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -358,6 +358,8 @@ fn sequences(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
 
 /// First output of the initramfs.
 const STARTED: &str = "KERNEL ";
+/// Start of the line that the test harness prints when a test begins, and when a suite ends.
+const TEST_LINE: &str = "test ";
 /// Maximum number of boots of a kernel that crashes.
 const ATTEMPTS: u32 = 3;
 /// Size of a disk in bytes. The file is sparse.
@@ -415,17 +417,19 @@ fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) ->
     }
     let mut qemu = qemu.stdin(Stdio::null()).stdout(File::create(&log)?).spawn()?;
     let console = || fs::read(&log).map(|printed| String::from_utf8_lossy(&printed).replace('\r', ""));
-    let (mut length, mut printed_at) = (0, began);
+    let (mut test_lines, mut progressed_at) = (0, began);
     let ended = loop {
         if qemu.try_wait()?.is_some() {
             break true;
         }
         let printed = console()?;
-        if printed.len() != length {
-            (length, printed_at) = (printed.len(), Instant::now());
+        // Other output is no progress: a kernel that hangs goes on printing warnings.
+        let count = printed.lines().filter(|line| line.starts_with(TEST_LINE)).count();
+        if count != test_lines {
+            (test_lines, progressed_at) = (count, Instant::now());
         }
         let (since, timeout) =
-            if printed.contains(STARTED) { (printed_at, MAX_SILENCE) } else { (began, START_TIMEOUT) };
+            if printed.contains(STARTED) { (progressed_at, TEST_TIMEOUT) } else { (began, START_TIMEOUT) };
         if since.elapsed() > timeout {
             println!("    Linux {} has made no progress for {} s, and is stopped", kernel.version, timeout.as_secs());
             qemu.kill()?;
@@ -444,7 +448,7 @@ fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) ->
     }
     // The firmware leaves escape sequences before the first line.
     let printed = &printed[printed.find(STARTED).unwrap_or(0)..];
-    for line in printed.lines().filter(|line| line.starts_with(STARTED) || line.starts_with("test ")) {
+    for line in printed.lines().filter(|line| line.starts_with(STARTED) || line.starts_with(TEST_LINE)) {
         println!("    {line}");
     }
     took(&format!("Linux {} {parameter}", kernel.version), began.elapsed());
