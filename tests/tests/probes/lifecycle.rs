@@ -126,7 +126,8 @@ fn sums(world: &World) -> [f64; 3] {
 }
 
 fn until_counts(world: &World, expected: [f64; 3]) {
-    let what = format!("{expected:?} are counted; now {:?}", counts(world));
+    let lost = world.agent_metrics().sum("warren_probe_events_lost_total", &["probe=\"lifecycle\""]);
+    let what = format!("{expected:?} are counted; now {:?}, and {lost} events are lost", counts(world));
     until(&what, || (counts(world) == expected).then_some(()));
 }
 
