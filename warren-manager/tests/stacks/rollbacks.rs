@@ -361,19 +361,35 @@ async fn a_rollback_names_a_removed_port_and_leaves_it_closed_whatever_else_has_
     assert_rolls_back(&["80:80", "8080:9000"], &["8080:80", "127.0.0.1:9000:9000"], &[80], &[8080]).await;
     assert_rolls_back(&["5432:5432", "127.0.0.1:8080:80"], &["8080:80"], &[], &[5432]).await;
     assert_rolls_back(&["9229:9229", "0:80"], &["80:80"], &[], &[9229]).await;
+    assert_rolls_back(&["8080:80", "9090:80"], &["127.0.0.1:8080:80", "9091:80"], &[9090], &[8080]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_port_stays_on_loopback_although_another_service_has_taken_its_host_port() {
+    let manager = Manager::current().await;
+    manager.apply("", &[publishing(&["8080:9000"])]).await;
+    let site = service_with("site", json!({"ports": [{"containerPort": 80, "hostPort": 8080}]}));
+    manager.apply("", &[publishing(&["127.0.0.1:9000:9000"]), site]).await;
+
+    manager.undo_stack(1).await.expect("rolled back");
+    assert_eq!(manager.stored("web").spec.ports[0].host_ip, "127.0.0.1");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_service_that_returns_gets_only_the_ports_that_its_stack_still_publishes() {
-    let manager = Manager::current().await;
-    manager.apply("", &[publishing(&["80:3000", "8500:80"])]).await;
-    let renamed = service_with("site", json!({"ports": [{"containerPort": 80, "hostPort": 80}]}));
-    manager.send(pruning("", &[renamed])).await.expect("applied");
+    // In the second, the closed port leads to the number that the new service's container listens on.
+    for ports in [["80:80", "8500:8500"], ["80:3000", "8500:80"]] {
+        let manager = Manager::current().await;
+        manager.apply("", &[publishing(&ports)]).await;
+        let renamed = service_with("site", json!({"ports": [{"containerPort": 80, "hostPort": 80}]}));
+        manager.send(pruning("", &[renamed])).await.expect("applied");
 
-    let plan = manager.undo_stack(1).await.expect("rolled back");
-    assert_eq!(Vec::from_iter(manager.stored("web").spec.ports.iter().map(|port| port.host_port)), [80, 0]);
-    let warnings = Vec::from_iter(plan.objects.into_iter().flat_map(|object| object.warnings));
-    assert_eq!(warnings, ["port 8500/tcp of web stays closed or on loopback: to open it, publish it again"]);
+        let plan = manager.undo_stack(1).await.expect("rolled back");
+        let host_ports = Vec::from_iter(manager.stored("web").spec.ports.iter().map(|port| port.host_port));
+        assert_eq!(host_ports, [80, 0], "{ports:?}");
+        let warnings = Vec::from_iter(plan.objects.into_iter().flat_map(|object| object.warnings));
+        assert_eq!(warnings, ["port 8500/tcp of web stays closed or on loopback: to open it, publish it again"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
-//! The ports of a service after a rollback. It must not open a port that somebody has closed since.
+//! The ports of a service after a rollback, which keeps closed what somebody has closed since.
 //!
-//! Each port that is public now lets one earlier port be public again: the one whose place it has taken.
+//! Each port that is public now lets one earlier port be public again: the one whose place it has taken. Specs do not
+//! record that, so it is inferred from the numbers.
 
 use std::{collections::BTreeSet, mem};
 
@@ -18,21 +19,26 @@ impl State {
         };
         // A host port may have passed to another service, as when this one was renamed.
         let others = self.services().filter(|other| other.stack == *stack && other.spec.name != earlier.name);
+        let mut passed_on = Vec::new();
         for port in others.flat_map(|other| &other.spec.ports) {
             // In host mode, two services can have one port.
             let is_exclusive = port.host_port != 0 && is_on_all_nodes(port);
-            if is_exclusive && let Some(own) = earlier.ports.iter().find(|own| has_same_host_port(own, port)) {
-                // The other service's container port says nothing about this one's.
-                current.push(Port { container_port: own.container_port, ..port.clone() });
+            if is_exclusive
+                && let Some(own) = earlier.ports.iter().find(|own| has_same_host_port(own, port))
+                && loopback_address(&current, own).is_none()
+            {
+                // It is as public as the other service has it, whose container port says nothing about this one's.
+                passed_on.push(Port { container_port: own.container_port, ..port.clone() });
             }
         }
+        current.append(&mut passed_on);
         earlier.keep_ports_closed(&current, network);
     }
 }
 
 impl ServiceSpec {
-    /// Closes the public ports of this earlier spec that the `current` ports have on loopback, or lack. `network` is the
-    /// current one too.
+    /// Closes the public ports of this earlier spec whose place none of the `current` public ports has taken. `network` is
+    /// the one in which the service has run last.
     pub(super) fn keep_ports_closed(&mut self, current: &[Port], network: v1::NetworkMode) {
         let public = may_be_public(&self.ports, current);
         // In the host's network, all of its ports are open anyway.
@@ -78,7 +84,9 @@ impl ServiceSpec {
 #[derive(Clone, Copy)]
 enum Succession {
     Unchanged,
+    /// The container port is the same, and the earlier host port is not on loopback now.
     NewHostPort,
+    /// The host port is the same, and leads to a container port that the earlier revision did not publish.
     NewContainerPort,
     /// Each is the only public port of its revision, and leads to a container port that the other revision lacks.
     OnlyPort,
@@ -112,24 +120,29 @@ fn may_be_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
 impl Succession {
     /// Whether it holds between a `port` of `earlier` and the `next` one of `current`.
     fn holds(self, port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
+        let is_host_port_on_loopback =
+            || current.iter().any(|other| has_same_host_port(other, port) && !other.host_ip.is_empty());
+        let is_either_port_on_loopback = || loopback_address(current, port).is_some();
         match self {
             Self::Unchanged => has_same_host_port(port, next) && has_same_container_port(port, next),
-            Self::NewHostPort => has_same_container_port(port, next),
-            Self::NewContainerPort if !has_same_host_port(port, next) => false,
-            Self::NewContainerPort => {
-                // A container port that was published beside the earlier one has not replaced it.
-                let was_beside =
-                    earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next));
-                !was_beside && loopback_address(current, port).is_none()
-            }
-            Self::OnlyPort => {
-                let is_still_declared = current.iter().any(|other| has_same_container_port(other, port));
-                let was_declared = earlier.iter().any(|other| has_same_container_port(other, next));
-                let is_alike = protocol_name(port) == protocol_name(next);
-                is_alike && !is_still_declared && !was_declared && loopback_address(current, port).is_none()
-            }
+            Self::NewHostPort => has_same_container_port(port, next) && !is_host_port_on_loopback(),
+            Self::NewContainerPort => leads_to_new_container_port(port, next, earlier) && !is_either_port_on_loopback(),
+            Self::OnlyPort => is_swap_of_container_ports(port, next, earlier, current) && !is_either_port_on_loopback(),
         }
     }
+}
+
+/// Whether `next` has the host port of `port`, and a container port that `earlier` did not publish.
+fn leads_to_new_container_port(port: &Port, next: &Port, earlier: &[Port]) -> bool {
+    has_same_host_port(port, next)
+        && !earlier.iter().any(|other| other.host_port != 0 && has_same_container_port(other, next))
+}
+
+/// Whether the container port of `port` is gone from `current`, and that of `next`, of the same protocol, is new in it.
+fn is_swap_of_container_ports(port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
+    let is_gone = !current.iter().any(|other| has_same_container_port(other, port));
+    let is_new = !earlier.iter().any(|other| has_same_container_port(other, next));
+    is_gone && is_new && protocol_name(port) == protocol_name(next)
 }
 
 /// Returns the address to which `current` restricts the same host port or the same container port; of several, the last.
