@@ -410,7 +410,7 @@ impl Session<'_> {
                     }
                 }
                 () = snapshots.tick() => {
-                    for part in sent_telemetry.next(self.collect().await, welcome.incremental_telemetry) {
+                    for part in sent_telemetry.next(self.collect().await) {
                         let (epoch, taken_at) = (self.options.epoch.clone(), Some(tasks::now()));
                         let snapshot = v1::TelemetrySnapshot { epoch, taken_at, ..part };
                         send(&sender, agent_message::Message::Telemetry(snapshot)).await?;

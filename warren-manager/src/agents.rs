@@ -40,7 +40,6 @@ use crate::{
 use assignments::Assigned;
 pub(crate) use confirmations::Confirmations;
 use directory::{Directory, Followed};
-use hello::Unrecorded;
 pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
 pub(crate) use scaling::{ScalingInbox, WakeLock};
@@ -189,7 +188,6 @@ impl Dispatcher {
         self,
         node: NodeId,
         mut assigned: Assigned,
-        mut unrecorded: Unrecorded,
         to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
     ) {
         let mut state = self.store.watch();
@@ -213,10 +211,6 @@ impl Dispatcher {
             if view.schema() != schema {
                 // Its statuses were cut to the earlier schema. It reports them again in its next session.
                 let _ = to.send(Err(Status::unavailable("the cluster's schema was raised"))).await;
-                return;
-            }
-            if let Err(error) = unrecorded.record(&self.store, &node, view.schema()).await {
-                let _ = to.send(Err(crate::error::status(error))).await;
                 return;
             }
             let (revision, now) = (view.assignments_revision(&node), self.store.now());
@@ -369,12 +363,11 @@ impl Dispatcher {
         session: SessionNumber,
         (node, hostname): (NodeId, String),
         assigned: Assigned,
-        unrecorded: Unrecorded,
         to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
         from: Streaming<v1::AgentMessage>,
     ) {
         let why = tokio::select! {
-            () = self.clone().send(node.clone(), assigned, unrecorded, to.clone()) => None,
+            () = self.clone().send(node.clone(), assigned, to.clone()) => None,
             why = self.clone().receive(session, &node, &hostname, from) => why,
         };
         self.relay.closed(&node, &to);
@@ -517,21 +510,21 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         };
         let node = NodeId::from(hello.node_id.as_str());
         caller.check_node(&node)?;
+        hello::check_version(&hello)?;
         let state = self.store.read().await.map_err(crate::error::status)?;
         let Some(known) = state.node(&node) else {
             return Err(Status::not_found(format!("node {node} is not registered")));
         };
         let hostname = known.description.hostname.clone();
         // Before the node counts as reachable, and gets containers.
-        let mut unrecorded = Unrecorded::new(&hello);
-        unrecorded.record(&self.store, &node, state.schema()).await.map_err(crate::error::status)?;
+        hello::record(&self.store, &node, &hello).await.map_err(crate::error::status)?;
         if let Some(report) = hello.conditions {
             self.set_conditions(&node, report);
         }
         self.liveness.heard(&node);
         self.opened(&node, &hostname).await;
         let session = self.collected.opened(&node);
-        self.confirmations.opened(&node, session, hello.confirms_network);
+        self.confirmations.opened(&node, session);
         tracing::info!(node = hostname, "agent connected");
 
         let (to, outgoing) = mpsc::channel(QUEUE);
@@ -543,7 +536,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         };
         // The queue is empty, so this does not block.
         let _ = to.send(Ok(wrap(manager_message::Message::Welcome(welcome)))).await;
-        if let Some(before) = self.relay.opened(&node, to.clone(), hello.supports_transfers) {
+        if let Some(before) = self.relay.opened(&node, to.clone()) {
             // The connection of the earlier session is broken, which was not detected yet; or another machine runs with
             // a copy of this one's data directory.
             let _ = before.try_send(Err(Status::aborted(
@@ -551,7 +544,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             )));
             tracing::info!(node = hostname, "agent connected again; closing its previous connection");
         }
-        tokio::spawn(self.clone().keep(session, (node, hostname), Assigned::new(hello.ended), unrecorded, to, from));
+        tokio::spawn(self.clone().keep(session, (node, hostname), Assigned::new(hello.ended), to, from));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }

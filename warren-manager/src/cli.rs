@@ -17,7 +17,7 @@ use crate::{
     core::Networks,
     messages::validate::Policy,
     process::{self, Options},
-    state::{OLDEST_WRITTEN_SCHEMA, SCHEMA},
+    state::{OLDEST_RUNNING_SCHEMA, SCHEMA},
 };
 
 /// Name of a manager's file in the configuration directory.
@@ -110,7 +110,7 @@ pub struct ControlArguments {
     /// Newest schema of the cluster's state that this manager accepts. The cluster switches to a newer schema only when
     /// all managers accept it: to be able to downgrade after an upgrade, set this option on one manager to the earlier
     /// version's schema.
-    #[arg(long, env = "WARREN_MAX_SCHEMA", default_value_t = SCHEMA, value_parser = clap::value_parser!(u32).range(i64::from(OLDEST_WRITTEN_SCHEMA)..=i64::from(SCHEMA)))]
+    #[arg(long, env = "WARREN_MAX_SCHEMA", default_value_t = SCHEMA, value_parser = clap::value_parser!(u32).range(i64::from(OLDEST_RUNNING_SCHEMA)..=i64::from(SCHEMA)))]
     pub max_schema: u32,
     /// Directory URL of the ACME server that issues certificates for ingresses.
     #[arg(long, env = "WARREN_ACME_DIRECTORY", value_name = "URL", default_value = acme::LETS_ENCRYPT)]

@@ -41,7 +41,7 @@ use crate::{
     metrics::ManagerMetrics,
     problems::{ProblemMemory, ProblemSources},
     state::{
-        Actor, Change, Cluster, ClusterNetwork, InvalidNetwork, JoinToken, Machine, Manager, Origin, State, Transaction,
+        Actor, Change, Cluster, ClusterNetwork, InvalidNetwork, JoinToken, Machine, Manager, OLDEST_RUNNING_SCHEMA, Origin, State, Transaction,
     },
     store::{self, Store},
     telemetry::{self, Collected, feed::Feed},
@@ -173,12 +173,16 @@ impl Core {
         if settings.founding.is_some() || raft.is_alone() {
             raft.recovered().await?;
         }
+        if raft.is_alone() && store.view().needs_conversion() {
+            // Before the first call arrives.
+            raise_schema_once(&store, settings.id).await;
+        }
         let history = History::new(store.clone(), settings.founding.is_some() && store.view().cluster().is_none());
         if let Some(founding) = settings.founding {
             create_cluster(&store, &*environment, settings.id, settings.newest_schema, founding).await?;
         }
         let liveness = Liveness::new(settings.liveness);
-        let leads = leadership(&raft, liveness.clone(), shutdown.clone());
+        let leads = leadership(&store, liveness.clone(), shutdown.clone());
         let collected = Collected::default();
         telemetry::export(meters, &store, &collected, &liveness, &metrics);
         let explanations = Explanations::default();
@@ -457,15 +461,15 @@ async fn create_cluster(
 /// Interval between checks of leadership: a leader that loses its quorum is not notified.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Watches whether this manager leads and has a quorum. When it becomes the leader, this resets the nodes' health:
-/// agents send no heartbeats to followers, so their nodes must not count as down yet.
-fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> watch::Receiver<bool> {
+/// Watches whether this manager leads, with a quorum and a converted state. When it begins to, this resets the nodes'
+/// health: agents send no heartbeats to followers, so their nodes must not count as down yet.
+fn leadership(store: &Store, liveness: Liveness, shutdown: CancellationToken) -> watch::Receiver<bool> {
     let (sender, leads) = watch::channel(false);
-    let raft = raft.clone();
+    let store = store.clone();
     tokio::spawn(vital(async move {
+        let raft = store.raft();
         let check = || {
-            let status = raft.status();
-            let now = telemetry::leads(&status);
+            let now = telemetry::leads(&raft.status()) && !store.view().needs_conversion();
             sender.send_if_modified(|known| {
                 if now && !*known {
                     liveness.reset();
@@ -595,20 +599,21 @@ async fn log_manager_changes(raft: Node) {
 async fn raise_schema(store: Store, own: u64, newest: u32) {
     while store.view().schema() < newest {
         tokio::time::sleep(MEMBERS_PERIOD).await;
-        let status = store.raft().status();
         // The schema is not raised until the cluster has been created in the state.
-        if !status.is_leader || store.view().cluster().is_none() {
-            continue;
+        if store.raft().status().is_leader && store.view().cluster().is_some() {
+            raise_schema_once(&store, own).await;
         }
-        let Some(all) = store.raft().min_supported_schema().await.filter(|all| *all > store.view().schema()) else {
-            continue;
-        };
-        match store.transact(&own_transaction(&store, own, Change::RaiseSchema(all))).await {
-            Ok(_) => {
-                tracing::info!(schema = all, "all managers support this schema: the cluster's state now uses it")
-            }
-            Err(error) => tracing::warn!(%error, "the schema of the cluster's state could not be raised; retrying"),
-        }
+    }
+}
+
+async fn raise_schema_once(store: &Store, own: u64) {
+    let Some(schema) = store.supported_schema().await else { return };
+    if schema < OLDEST_RUNNING_SCHEMA || schema <= store.view().schema() {
+        return;
+    }
+    match store.transact(&own_transaction(store, own, Change::RaiseSchema(schema))).await {
+        Ok(_) => tracing::info!(schema, "all managers support this schema: the cluster's state now uses it"),
+        Err(error) => tracing::warn!(%error, "the schema of the cluster's state could not be raised; retrying"),
     }
 }
 

@@ -190,7 +190,8 @@ impl From<Error> for Status {
             Error::Store(store::Error::Raft(
                 warren_raft::Error::Membership(_) | warren_raft::Error::Unsupported { .. },
             )) => Self::failed_precondition(message),
-            Error::Store(store::Error::Raft(warren_raft::Error::NotLeader { .. })) => {
+            // Nothing was done, and a later leader, or this one in a moment, can do it.
+            Error::Store(store::Error::Raft(warren_raft::Error::NotLeader { .. }) | store::Error::Unconverted(_)) => {
                 Details::from(Cause::NotLeader).status(Code::Unavailable, &message)
             }
             Error::Store(store::Error::Raft(warren_raft::Error::Unknown)) => {

@@ -214,7 +214,7 @@ impl FindingsCollector {
             relay.stats(node, v1::AgentStatsRequest { id, activity: Some(query), ..Default::default() }).await?;
         let (mut whole, mut size) = (v1::Activity::default(), 0);
         while let Some(part) = parts.recv().await {
-            let mut part = part?.activity.ok_or_else(|| Status::unimplemented("the node's agent needs an upgrade"))?;
+            let mut part = part?.activity.ok_or_else(|| Status::internal("the node has sent no activity"))?;
             size += prost::Message::encoded_len(&part);
             if size > MAX_ACTIVITY {
                 return Err(Status::resource_exhausted("the node has too many series"));

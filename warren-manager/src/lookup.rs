@@ -15,7 +15,7 @@ use crate::{
     ids::{self, NodeId},
     messages::validate::Invalid,
     state::{
-        Container, ContainerState, Desired, Grant, Mode, Node, Record, SCHEMA_17, Secret, Service, State, kind_name,
+        Container, ContainerState, Desired, Grant, Mode, Node, Record, Secret, Service, State, kind_name,
     },
 };
 
@@ -26,14 +26,6 @@ pub(crate) fn stack(name: &str) -> Result<Stack, Error> {
     Ok(stack)
 }
 
-/// Parses the field `stack` of a request that creates objects, and checks that all managers can store them.
-pub(crate) fn writable_stack(state: &State, name: &str) -> Result<Stack, Error> {
-    let stack = stack(name)?;
-    if !stack.is_default() && state.schema() < SCHEMA_17 {
-        return Err(Invalid::unsupported("stack").into());
-    }
-    Ok(stack)
-}
 
 /// Checks that the caller has access to a stack.
 fn check_stack(stack: &Stack) -> Result<(), Error> {

@@ -13,7 +13,7 @@ use crate::{
     clock::{Environment, Timestamp},
     confinement::{self, Denial},
     metrics::ManagerMetrics,
-    state::{self, Actor, Change, Expected, Origin, Rejection, Reply, State, Transaction},
+    state::{self, Actor, Change, Expected, OLDEST_RUNNING_SCHEMA, Origin, Rejection, Reply, State, Transaction},
 };
 
 /// Maximum number of changes in one log entry, and their size in bytes. More are split into several entries.
@@ -26,6 +26,12 @@ pub enum Error {
     /// Raft has no leader or quorum, or has failed.
     #[error(transparent)]
     Raft(#[from] warren_raft::Error),
+    /// The state is of an earlier release than the latest, and has not been converted yet.
+    #[error(
+        "the cluster's data is of schema {0}, and is converted once no manager from before 0.3.0 runs: upgrade or stop \
+         the other managers, and remove their --max-schema"
+    )]
+    Unconverted(u32),
     /// The state rejected the transaction.
     #[error("{0}")]
     Rejected(Rejection),
@@ -80,10 +86,25 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If this manager is not the leader, or no majority answers.
+    /// If this manager is not the leader, no majority answers, or the state has yet to be converted.
     pub async fn read(&self) -> Result<State, Error> {
         self.node.linearize().await?;
-        Ok(self.view())
+        let state = self.view();
+        if state.needs_conversion() {
+            return Err(Error::Unconverted(state.schema()));
+        }
+        Ok(state)
+    }
+
+    /// Returns the newest schema that all managers read; `None` while that is not known.
+    pub(crate) async fn supported_schema(&self) -> Option<u32> {
+        self.node.min_supported_schema(self.schema_of_stopped_managers()).await
+    }
+
+    /// A cluster does nothing until it is converted, so the conversion cannot wait for a manager that is stopped. That
+    /// one must be upgraded before it returns. All later changes of the schema wait for it.
+    fn schema_of_stopped_managers(&self) -> Option<u32> {
+        if self.view().needs_conversion() { Some(OLDEST_RUNNING_SCHEMA) } else { None }
     }
 
     /// Like [`Self::read`], but a leader that cannot commit its first entry returns its own copy: that must be reported.
@@ -132,13 +153,17 @@ impl Store {
     ///
     /// If the caller may not make it, if it is rejected, or if it cannot be committed.
     pub async fn transact(&self, transaction: &Transaction) -> Result<u64, Error> {
-        confinement::check(&self.view(), &transaction.changes)?;
+        let state = self.view();
+        if state.needs_conversion() && transaction.raises_schema_to() < OLDEST_RUNNING_SCHEMA {
+            return Err(Error::Unconverted(state.schema()));
+        }
+        confinement::check(&state, &transaction.changes)?;
         let command = match Caller::current().filter(|_| transaction.origin.is_none()) {
             Some(caller) => {
                 let origin = Some(Origin { actor: caller.actor(), at: self.environment.now() });
-                state::encode(&Transaction { origin, ..transaction.clone() }, self.view().schema())
+                state::encode(&Transaction { origin, ..transaction.clone() }, state.schema())
             }
-            None => state::encode(transaction, self.view().schema()),
+            None => state::encode(transaction, state.schema()),
         };
         // Callers must not make changes that the cluster's schema does not support. Panic in tests if one does: in
         // production, a control loop would retry the change until all managers are upgraded.
@@ -147,8 +172,8 @@ impl Store {
         let span = tracing::info_span!("propose", changes = transaction.changes.len());
         let began = Instant::now();
         let schema = transaction.raises_schema_to();
-        let proposed = if schema > self.view().schema() {
-            self.node.propose_newer(schema, command).instrument(span.clone()).await
+        let proposed = if schema > state.schema() {
+            self.node.propose_newer(schema, self.schema_of_stopped_managers(), command).instrument(span.clone()).await
         } else {
             self.node.propose(command).instrument(span.clone()).await
         };

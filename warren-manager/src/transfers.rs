@@ -31,7 +31,7 @@ use crate::{
     ids::NodeId,
     lookup,
     messages::validate::Invalid,
-    state::{Change, Record as _, SCHEMA_17, State, TransferStep, Volume},
+    state::{Change, Record as _, State, TransferStep, Volume},
     store::Store,
 };
 use link::{AgentLink, ArchivePart, unless_stalled};
@@ -129,11 +129,6 @@ impl Transfers {
     }
 
     async fn lock(&self, state: &State, volume: &Volume) -> Result<VolumeLock, Status> {
-        if state.schema() < SCHEMA_17 {
-            return Err(Status::failed_precondition(
-                "a manager is too old to restore or move volumes: upgrade all managers",
-            ));
-        }
         rules::check_unmounted(state, volume)?;
         self.lock_with(volume, TransferStep::Lock).await
     }
@@ -175,8 +170,7 @@ impl Transfers {
                 ArchivePart::End(summary) => break summary,
             }
         };
-        if state.schema() >= SCHEMA_17
-            && let Err(status) = self.commit(&volume, TransferStep::BackedUp).await
+        if let Err(status) = self.commit(&volume, TransferStep::BackedUp).await
         {
             tracing::warn!(volume = volume.qualified_name(), why = status.message(), "volume backup not recorded");
         }

@@ -160,7 +160,11 @@ async fn a_client_that_drops_host_ip_does_not_open_a_loopback_port() {
         let local = v1::Port { host_port: 8081, host_ip: host_ip.to_owned(), ..open.clone() };
         Some(v1::ServiceSpec { ports: vec![local, udp, open], ..spec("web", replicas) })
     };
-    let apply = |spec| tokio_stream::once(v1::ApplyServicesRequest { spec });
+    let apply = async |spec: Option<v1::ServiceSpec>| {
+        let objects = vec![v1::Object { spec: spec.map(v1::object::Spec::Service) }];
+        let mut stacks = v1::stacks_client::StacksClient::new(manager.channel.clone());
+        stacks.apply(v1::ApplyRequest { objects, ..Default::default() }).await
+    };
     let update = |spec| v1::UpdateServiceRequest { service: "web".to_owned(), spec, ..Default::default() };
     let host_ips = async || {
         let request = v1::GetServiceRequest { service: "web".to_owned(), applied: false };
@@ -169,14 +173,14 @@ async fn a_client_that_drops_host_ip_does_not_open_a_loopback_port() {
             service.and_then(|service| service.spec).expect("a spec").ports.into_iter().map(|port| port.host_ip),
         )
     };
-    manager.services().apply_services(apply(web(0, "127.0.0.1"))).await.expect("created");
+    apply(web(0, "127.0.0.1")).await.expect("created");
     manager.services().update_service(update(web(2, ""))).await.expect("scaled");
     assert_eq!(host_ips().await, ["127.0.0.1", "", ""]);
     manager.services().update_service(update(web(2, "0.0.0.0"))).await.expect("opened on purpose");
     assert_eq!(host_ips().await, ["", "", ""]);
     manager.services().update_service(update(web(2, "127.0.0.2"))).await.expect("moved");
     assert_eq!(host_ips().await, ["127.0.0.2", "", ""]);
-    manager.services().apply_services(apply(web(2, ""))).await.expect("opened by a manifest");
+    apply(web(2, "")).await.expect("opened by a manifest");
     assert_eq!(host_ips().await, ["", "", ""]);
     manager.stop().await;
 }
@@ -266,7 +270,12 @@ impl Agent {
             v1::RegisterNodeRequest { node_id: id.to_owned(), description: Some(description), ..Default::default() };
         NodesClient::new(manager.channel.clone()).register_node(request).await.expect("registered");
         let (sender, outgoing) = tokio::sync::mpsc::channel(16);
-        let hello = v1::Hello { node_id: id.to_owned(), boot_id: "b".to_owned(), ..Default::default() };
+        let hello = v1::Hello {
+            node_id: id.to_owned(),
+            boot_id: "b".to_owned(),
+            schema: warren_manager::state::SCHEMA,
+            ..Default::default()
+        };
         let hello = v1::AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
         sender.send(hello).await.expect("open");
         let session = DispatcherClient::new(manager.channel.clone()).session(ReceiverStream::new(outgoing)).await;
@@ -331,7 +340,12 @@ async fn agents_get_all_assignments_and_then_changes() {
     }
     // Sessions of nodes that are not registered are refused.
     let (sender, outgoing) = tokio::sync::mpsc::channel(1);
-    let hello = v1::Hello { node_id: "stranger".to_owned(), boot_id: String::new(), ..Default::default() };
+    let hello = v1::Hello {
+        node_id: "stranger".to_owned(),
+        boot_id: String::new(),
+        schema: warren_manager::state::SCHEMA,
+        ..Default::default()
+    };
     let hello = v1::AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
     sender.send(hello).await.expect("open");
     let refused = DispatcherClient::new(manager.channel.clone()).session(ReceiverStream::new(outgoing)).await;
@@ -625,15 +639,15 @@ async fn a_node_can_report_only_its_own_containers() {
 }
 
 #[tokio::test]
-async fn a_volume_transfer_names_an_agent_that_is_too_old() {
+async fn an_agent_from_before_the_latest_release_is_told_to_upgrade() {
     let manager = Manager::start().await;
-    let _agent = Agent::connect(&manager, "old").await;
-    let volume = v1::CreateVolumeRequest { name: "data".to_owned(), node: "old".to_owned(), ..Default::default() };
-    v1::volumes_client::VolumesClient::new(manager.channel.clone()).create_volume(volume).await.expect("created");
-    let mut api = v1::volume_transfers_client::VolumeTransfersClient::new(manager.channel.clone());
-    let backup = api.backup_volume(v1::BackupVolumeRequest { volume: "data".to_owned() }).await;
-    let refused = backup.expect("a stream").into_inner().message().await.expect_err("refused");
-    assert!(refused.message().contains("on node old: the node's agent is too old"), "{refused}");
+    drop(Agent::connect(&manager, "old").await);
+    let hello = v1::Hello { node_id: "old".to_owned(), schema: 19, ..Default::default() };
+    let hello = tokio_stream::once(v1::AgentMessage { message: Some(agent_message::Message::Hello(hello)) });
+    let refused = DispatcherClient::new(manager.channel.clone()).session(hello).await.expect_err("refused");
+    // Not `PermissionDenied`, which makes an agent stop its containers.
+    assert_eq!(refused.code(), Code::FailedPrecondition);
+    assert!(refused.message().contains("from before 0.3.0: upgrade it"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

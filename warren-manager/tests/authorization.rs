@@ -53,26 +53,20 @@ fn authority(directory: &Path, cluster: &str) -> Authority {
 
 impl Manager {
     async fn start() -> Self {
-        Self::start_as(SCHEMA, |_, _, _| ()).await
+        Self::start_as(|_, _, _| ()).await
     }
 
     /// Starts a manager, after `before` has prepared its data directory.
-    async fn start_as(schema: u32, before: impl FnOnce(&Path, &Authority, &str)) -> Self {
+    async fn start_as(before: impl FnOnce(&Path, &Authority, &str)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path().join("data");
         let founded = formation::init(&data_dir, "here", Default::default()).expect("founded");
         let authority = authority(&data_dir, &founded.cluster_id);
         before(&data_dir, &authority, &founded.cluster_id);
-        Self::serve(directory, founded.worker_token, authority, founded.cluster_id, schema).await
+        Self::serve(directory, founded.worker_token, authority, founded.cluster_id).await
     }
 
-    async fn serve(
-        directory: TempDir,
-        worker_token: Token,
-        authority: Authority,
-        cluster: String,
-        schema: u32,
-    ) -> Self {
+    async fn serve(directory: TempDir, worker_token: Token, authority: Authority, cluster: String) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         let options = Options {
             hostname: "machine".to_owned(),
@@ -86,7 +80,7 @@ impl Manager {
             snapshot_after: 1000,
             snapshot_after_bytes: 64 << 20,
             profile: warren_raft::Profile::Lan,
-            newest_schema: schema,
+            newest_schema: SCHEMA,
             liveness: liveness::HeartbeatOptions {
                 heartbeat: Duration::from_secs(1),
                 tolerated: 3,
@@ -358,7 +352,12 @@ async fn a_node_acts_only_for_itself_until_removed() {
     };
     let session = async |channel: &Channel, node_id: &str| {
         let (sender, messages) = tokio::sync::mpsc::channel(1);
-        let hello = v1::Hello { node_id: node_id.to_owned(), boot_id: "boot".to_owned(), ..Default::default() };
+        let hello = v1::Hello {
+            node_id: node_id.to_owned(),
+            boot_id: "boot".to_owned(),
+            schema: warren_manager::state::SCHEMA,
+            ..Default::default()
+        };
         let hello = v1::AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
         sender.send(hello).await.expect("room");
         let messages = ReceiverStream::new(messages);
@@ -491,7 +490,7 @@ async fn an_operator_has_remote_access_until_removed() {
 #[tokio::test]
 async fn a_manager_replaces_its_expired_certificate() {
     let year = Duration::from_secs(365 * 24 * 3600);
-    let manager = Manager::start_as(SCHEMA, |directory, authority, cluster| {
+    let manager = Manager::start_as(|directory, authority, cluster| {
         let identity = Identity { cluster: cluster.to_owned(), role: Role::Manager, id: "1".to_owned() };
         let request = CertificateRequest::new().expect("a request");
         let then = SystemTime::now() - year;
@@ -533,14 +532,11 @@ async fn a_manager_with_an_unsupported_schema_is_not_admitted() {
         };
         ClusterClient::new(manager.nobody()).join_cluster(asked).await.map(|joined| joined.into_inner().id)
     };
-    // A manager that does not send its schema counts as one of the oldest version that may join.
-    for schema in [0, SCHEMA - 1] {
+    for schema in [5, SCHEMA - 1] {
         let refused = come(schema).await.expect_err("it is too old");
         assert_eq!(refused.code(), Code::FailedPrecondition);
         assert!(
-            refused
-                .message()
-                .contains(&format!("schemas up to {}, and the cluster uses schema {SCHEMA}", schema.max(5))),
+            refused.message().contains(&format!("schemas up to {schema}, and the cluster uses schema {SCHEMA}")),
             "{refused}"
         );
     }

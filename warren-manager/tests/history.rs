@@ -33,7 +33,11 @@ fn agent(channel: Channel, before: u64, after: u64) -> AbortOnDropHandle<()> {
     };
     AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
-            let hello = Message::Hello(v1::Hello { node_id: "node".to_owned(), ..Default::default() });
+            let hello = Message::Hello(v1::Hello {
+                node_id: "node".to_owned(),
+                schema: warren_manager::state::SCHEMA,
+                ..Default::default()
+            });
             let messages = [hello, snapshot(before), snapshot(after)].map(|it| v1::AgentMessage { message: Some(it) });
             let outgoing = tokio_stream::iter(messages).chain(tokio_stream::pending());
             if let Ok(mut session) = DispatcherClient::new(channel.clone()).session(outgoing).await {

@@ -102,13 +102,12 @@ fn spec(name: &str, value: u32) -> v1::ServiceSpec {
 /// Creates the volumes, which every node can mount.
 async fn create_volumes(shared: &Shared, dice: &mut Xoshiro256PlusPlus) {
     let mut missing: Vec<String> = (0..VOLUMES).map(|number| format!("vol-{number}")).collect();
-    let mut has_lease = true;
     while let Some(name) = missing.last().filter(|_| !shared.is_calm()) {
         let managers = shared.manager_names();
         let manager = &managers[dice.random_range(0..managers.len())];
         let mut options = vec![("type", "nfs"), ("device", ":/data"), ("o", "addr=192.0.2.1")];
         // One volume has a lease, so that its container can move when its node is lost.
-        options.extend((missing.len() == 1 && has_lease).then_some(("lease", "10")));
+        options.extend((missing.len() == 1).then_some(("lease", "10")));
         let request = v1::CreateVolumeRequest {
             name: name.clone(),
             driver_options: options.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
@@ -121,8 +120,6 @@ async fn create_volumes(shared: &Shared, dice: &mut Xoshiro256PlusPlus) {
         };
         match tokio::time::timeout(MAX_WAIT, asked).await {
             Ok(Some(Ok(_) | Err(Code::AlreadyExists))) => drop(missing.pop()),
-            // Managers of an earlier version reject the `lease` option.
-            Ok(Some(Err(Code::InvalidArgument))) => has_lease = false,
             _ => tokio::time::sleep(Duration::from_millis(dice.random_range(20..200))).await,
         }
     }
@@ -216,9 +213,6 @@ pub(crate) async fn run_stacks(number: u64, seed: u64, shared: Shared) -> turmoi
     let mut left = CALM_CALLS;
     while left > 0 {
         tokio::time::sleep(Duration::from_millis(dice.random_range(20..400))).await;
-        if !shared.has_newest_schema() {
-            continue;
-        }
         let mut managers = shared.manager_names();
         managers.shuffle(&mut dice);
         let key = stacks::NAMES[dice.random_range(0..stacks::NAMES.len())];

@@ -100,7 +100,6 @@ pub(super) fn add(
         let containers = all.filter(|(address, _)| network.contains(address)).collect();
         let mut family = Family { rules, subnet, ip, v };
         family.add_checks();
-        family.add_old_nodes(tables, network);
         held.iter().for_each(|service| family.add_held(service, &services));
         family.add_containers(&containers, &services);
         family.add_internal(&internal, &addressing.cluster);
@@ -175,7 +174,7 @@ impl Family<'_> {
     /// that both directions get the same verdict.
     fn add_checks(&mut self) {
         let Self { subnet, ip, v, .. } = *self;
-        let (netmask, hostmask) = (subnet.netmask(), subnet.hostmask());
+        let hostmask = subnet.hostmask();
         // Every node has the same position in its subnet.
         let position = if v == 4 { format!("0.0.0.{NODE}") } else { format!("::{NODE:x}") };
         let (client, server) = (format!("ct original {ip} saddr"), format!("ct reply {ip} saddr"));
@@ -184,7 +183,7 @@ impl Family<'_> {
             format!("{ip} saddr & {hostmask} == {position} accept comment \"from a node\""),
             format!("{ip} daddr & {hostmask} == {position} accept comment \"to a node\""),
             format!("{server} vmap @servers{v}"),
-            format!("{remote} {client} != @listed{v} {client} & {netmask} != @old-nodes{v} accept"),
+            format!("{remote} {client} != @listed{v} accept"),
             // Only the client's node knows whether it has connected to the published port.
             format!("{remote} ct direction original {ip} daddr . meta l4proto . th dport @open{v} accept"),
             format!("{remote} ct direction reply {ip} saddr . meta l4proto . th sport @open{v} accept"),
@@ -193,15 +192,6 @@ impl Family<'_> {
         self.rules.chains.insert(format!("between{v}"), checks);
     }
 
-    /// Adds the subnets of the nodes whose agents check nothing, and run only containers of `default`.
-    fn add_old_nodes(&mut self, tables: &Tables, network: &IpNet) {
-        let subnets = tables.nodes.values().filter(|node| !node.supports_stacks).flat_map(|node| &node.subnets);
-        for subnet in subnets.filter_map(|subnet| subnet.parse::<IpNet>().ok()) {
-            if network.contains(&subnet) && subnet != self.subnet {
-                self.rules.add(&format!("old-nodes{}", self.v), subnet.network().to_string(), None);
-            }
-        }
-    }
 
     /// Adds each container as a server and as a client.
     fn add_containers(&mut self, containers: &BTreeMap<IpAddr, &str>, services: &ListedServices<'_>) {
@@ -254,26 +244,22 @@ impl Family<'_> {
         let allowed = services.allow_from(service).iter().filter_map(|entry| entry.parse().ok());
         let whole_stack = networks.is_none().then(|| AllowedClient::Stack(stack.clone()));
         let allowed: BTreeSet<_> = allowed.chain(whole_stack).collect();
-        let mut conditions: Vec<_> = allowed.iter().flat_map(|clients| self.conditions(clients)).collect();
+        let mut conditions: Vec<_> = allowed.iter().map(|clients| self.condition(clients)).collect();
         for network in networks.unwrap_or_default() {
             conditions.push(self.is_in_set(format!("in{}-{stack}/{network}", self.v)));
         }
         conditions.into_iter().map(|condition| condition + verdict).collect()
     }
 
-    /// Returns the conditions that match these clients, each with a space at its end, and declares their set.
-    fn conditions(&mut self, clients: &AllowedClient) -> Vec<String> {
-        let Self { subnet, ip, v, .. } = *self;
+    /// Returns the condition that matches these clients, with a space at its end, and declares their set.
+    fn condition(&mut self, clients: &AllowedClient) -> String {
+        let v = self.v;
         let set = match clients {
-            AllowedClient::Any => return vec![String::new()],
+            AllowedClient::Any => return String::new(),
             AllowedClient::Stack(stack) => format!("from{v}-{stack}"),
             AllowedClient::Service(stack, name) => format!("from{v}-{stack}/{name}"),
         };
-        let mut conditions = vec![self.is_in_set(set)];
-        if *clients == AllowedClient::Stack(Stack::DEFAULT) {
-            conditions.push(format!("ct original {ip} saddr & {} @old-nodes{v} ", subnet.netmask()));
-        }
-        conditions
+        self.is_in_set(set)
     }
 
     /// Declares a set of addresses, and returns the condition that matches them as clients.

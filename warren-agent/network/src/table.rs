@@ -10,7 +10,7 @@ pub(super) const TABLE: &str = "warren";
 
 /// Name, kind and type of the sets and maps whose elements change with services, endpoints and nodes. Maps point to
 /// chains.
-const SETS: [(&str, &str, &str); 25] = [
+const SETS: [(&str, &str, &str); 23] = [
     ("virtual4", "map", "ipv4_addr : verdict"),
     ("virtual6", "map", "ipv6_addr : verdict"),
     ("hairpin4", "set", "ipv4_addr . ipv4_addr"),
@@ -32,8 +32,6 @@ const SETS: [(&str, &str, &str); 25] = [
     ("servers6", "map", "ipv6_addr : verdict"),
     ("listed4", "set", "ipv4_addr"),
     ("listed6", "set", "ipv6_addr"),
-    ("old-nodes4", "set", "ipv4_addr"),
-    ("old-nodes6", "set", "ipv6_addr"),
     ("open4", "set", "ipv4_addr . inet_proto . inet_service"),
     ("open6", "set", "ipv6_addr . inet_proto . inet_service"),
 ];

@@ -142,9 +142,7 @@ impl Fetcher<'_> {
         if has_files && !self.task.force {
             return Err(Error::NotEmpty);
         }
-        if self.task.confirms {
-            await_consent(self.pipe, v1::VolumeCopy::default()).await?;
-        }
+        await_consent(self.pipe, v1::VolumeCopy::default()).await?;
         Ok(())
     }
 }

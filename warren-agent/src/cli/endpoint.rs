@@ -82,7 +82,7 @@ async fn fetch(arguments: &EndpointArguments, address: SocketAddr) -> anyhow::Re
         StatusCode::OK => {}
         StatusCode::UNAUTHORIZED => bail!("it requires its token: set --metrics-token-file"),
         StatusCode::FORBIDDEN => bail!("it does not answer this address: start it with --metrics-allow"),
-        StatusCode::NOT_FOUND => bail!("it has no findings: its probes are not loaded (see its log), or it is too old"),
+        StatusCode::NOT_FOUND => bail!("it has no findings: its probes are not loaded (see its log)"),
         status => bail!("it answers {status}"),
     }
     let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await.map_err(anyhow::Error::from_boxed)?;

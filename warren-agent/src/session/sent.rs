@@ -12,23 +12,23 @@ pub(super) const MAX_PART: usize = 1 << 20;
 pub(super) struct SentTelemetry(Option<Vec<Series>>);
 
 impl SentTelemetry {
-    /// Returns the next snapshot. It has only the series that have changed, or all of them: at first, when a series has
-    /// disappeared, and for managers that do not support increments.
+    /// Returns the next snapshot. It has only the series that have changed, or all of them: at first, and when a series has
+    /// disappeared.
     ///
     /// A snapshot that is too large for one message is split. All parts but the first are incremental.
-    pub(super) fn next(&mut self, mut now: Vec<Series>, takes_increments: bool) -> Vec<v1::TelemetrySnapshot> {
+    pub(super) fn next(&mut self, mut now: Vec<Series>) -> Vec<v1::TelemetrySnapshot> {
         // Of several with one key, the last counts.
         now.reverse();
         now.sort_by(|one, other| key(one).cmp(&key(other)));
         now.dedup_by(|one, other| key(one) == key(other));
 
-        let changed = self.0.take().filter(|_| takes_increments).and_then(|before| changes(&before, &now));
+        let changed = self.0.take().and_then(|before| changes(&before, &now));
         let begin = |incremental| v1::TelemetrySnapshot { incremental, ..Default::default() };
         let mut parts = vec![begin(changed.is_some())];
         let mut bytes = 0;
         for series in changed.as_ref().unwrap_or(&now).iter().map(Series::to_proto) {
             let length = series.encoded_len();
-            if takes_increments && bytes > 0 && bytes + length > MAX_PART {
+            if bytes > 0 && bytes + length > MAX_PART {
                 parts.push(begin(true));
                 bytes = 0;
             }
@@ -68,36 +68,30 @@ mod tests {
     fn large_telemetry_is_split_into_several_messages() {
         let long = "x".repeat(1000);
         let many = || (0..5000).map(|i| series(&format!("{long}{i}"), 1.0)).collect::<Vec<_>>();
-        let parts = SentTelemetry::default().next(many(), true);
+        let parts = SentTelemetry::default().next(many());
         assert!(parts.len() > 4 && parts.iter().all(|part| part.encoded_len() < 2 * MAX_PART), "{}", parts.len());
         assert_eq!(parts.iter().map(|part| part.series.len()).sum::<usize>(), 5000);
         assert!(!parts[0].incremental && parts[1..].iter().all(|part| part.incremental));
-        assert_eq!(SentTelemetry::default().next(many(), false).len(), 1, "who takes only all");
     }
 
     #[test]
     fn unchanged_series_are_not_sent_again() {
         let mut tracker = SentTelemetry::default();
-        let mut next = |series: Vec<Series>, takes_increments| {
-            let [snapshot] = tracker.next(series, takes_increments).try_into().expect("one part");
+        let mut next = |series: Vec<Series>| {
+            let [snapshot] = tracker.next(series).try_into().expect("one part");
             let mut programs: Vec<_> =
                 snapshot.series.into_iter().map(|series| series.labels["program"].clone()).collect();
             programs.sort();
             (programs.concat(), snapshot.incremental)
         };
         let all = || (String::from("ab"), false);
-        assert_eq!(next(vec![series("a", 1.0), series("b", 1.0)], true), all(), "at first");
-        assert_eq!(next(vec![series("a", 1.0), series("b", 1.0)], true), (String::new(), true));
-        assert_eq!(next(vec![series("a", 1.0), series("b", 2.0)], true), ("b".to_owned(), true));
+        assert_eq!(next(vec![series("a", 1.0), series("b", 1.0)]), all(), "at first");
+        assert_eq!(next(vec![series("a", 1.0), series("b", 1.0)]), (String::new(), true));
+        assert_eq!(next(vec![series("a", 1.0), series("b", 2.0)]), ("b".to_owned(), true));
         let twice = vec![series("b", 7.0), series("a", 1.0), series("b", 2.0)];
-        assert_eq!(next(twice, true), (String::new(), true), "the last counts");
-        assert_eq!(next(vec![series("c", 0.0), series("a", 1.0), series("b", 2.0)], true), ("c".to_owned(), true));
-        assert_eq!(next(vec![series("a", 1.0), series("b", 2.0)], true), all(), "one is gone");
-        assert_eq!(next(vec![series("d", 1.0), series("b", 2.0)], true), ("bd".to_owned(), false), "one for another");
-        assert_eq!(
-            next(vec![series("d", 1.0), series("b", 2.0)], false),
-            ("bd".to_owned(), false),
-            "who takes only all"
-        );
+        assert_eq!(next(twice), (String::new(), true), "the last counts");
+        assert_eq!(next(vec![series("c", 0.0), series("a", 1.0), series("b", 2.0)]), ("c".to_owned(), true));
+        assert_eq!(next(vec![series("a", 1.0), series("b", 2.0)]), all(), "one is gone");
+        assert_eq!(next(vec![series("d", 1.0), series("b", 2.0)]), ("bd".to_owned(), false), "one for another");
     }
 }

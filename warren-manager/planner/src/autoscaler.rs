@@ -18,7 +18,7 @@ mod waking;
 use std::{collections::BTreeMap, time::Duration};
 
 use warren_manager_state::{
-    ClientRefusal, Container, Desired, Mode, SCHEMA_20, Scaling, ScalingStep, Service, State,
+    ClientRefusal, Container, Desired, Mode, Scaling, ScalingStep, Service, State,
     clock::Timestamp,
     duration,
     ids::{NodeId, ServiceId},
@@ -238,10 +238,6 @@ impl<'a> ServiceRound<'a> {
         ScalingStep { service: self.service.id.clone(), version, phase, replicas, refusal, why, at: self.observed.now }
     }
 
-    /// Whether clients wait whenever no container is ready. Managers of an earlier release hold them only around a sleep.
-    fn is_on_call(&self) -> bool {
-        self.service.spec.may_sleep() && self.state.schema() >= SCHEMA_20
-    }
 
     fn idle_after(&self) -> Duration {
         let stated = self.service.spec.autoscale.and_then(|autoscale| autoscale.idle_after);

@@ -11,7 +11,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Change, Container, ContainerState, JobChange, Run, RunOutcome, SCHEMA_18, Service, State, clock::Timestamp,
+    Change, Container, ContainerState, JobChange, Run, RunOutcome, Service, State, clock::Timestamp,
     duration, ids::NodeId,
 };
 use warren_proto::v1::{self, JobRunState, MissedRunPolicy, OverlapPolicy};
@@ -195,7 +195,6 @@ impl JobPlanner<'_> {
         let deadline = self.config.deadline.as_ref().map(|limit| run.created_at.after(duration(limit)));
         let was_in_time = |attempt: &Arc<Container>| !run.deadline_exceeded || attempt.status.finished_at <= deadline;
         run.state == JobRunState::Failed
-            && self.state.schema() >= SCHEMA_18
             && self.completed(run).is_some_and(was_in_time)
     }
 

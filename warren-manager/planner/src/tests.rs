@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use warren_manager_state::{
     clock::Timestamp,
     fixtures::{stacks::*, *},
-    ids::NodeId,
     *,
 };
 use warren_proto::v1;
@@ -59,47 +58,6 @@ fn a_secret_replaces_containers_that_a_simultaneous_change_would_keep() {
     assert_eq!(plan.changes, [Change::Drain { id: "prod".into() }]);
 }
 
-fn downgrade(node: &str) -> Change {
-    Change::SetStackSupport { id: node.into(), supports_stacks: false }
-}
-
-#[test]
-fn an_agent_without_stacks_gets_only_containers_of_the_default_stack() {
-    let mut state = nodes();
-    let mut services = ["default", "prod"].map(|of| plain(of, "log"));
-    services.iter_mut().for_each(|service| service.spec.mode = Mode::Global);
-    apply(&mut state, services.map(put).into_iter().chain([downgrade("a")]));
-    let plan = placements(&mut restored(&state));
-    assert_eq!(plan.assignments.len(), 3);
-    assert!(
-        matches!(&plan.refusals[..], [(_, why, _)] if why.contains("1 its agent is too old for stacks")),
-        "{plan:?}"
-    );
-}
-
-#[test]
-fn a_container_gets_no_agent_that_would_ignore_its_settings() {
-    let mut state = nodes();
-    let mut web = plain("default", "web");
-    Arc::make_mut(&mut web.spec.container).no_entrypoint = true;
-    apply(&mut state, [downgrade("a"), downgrade("b"), put(web)]);
-    let plan = placements(&mut state);
-    assert!(matches!(&plan.refusals[..], [(_, why, _)] if why.contains("too old for these settings")), "{plan:?}");
-}
-
-#[test]
-fn an_agent_of_the_last_release_gets_dockers_defaults_but_no_console() {
-    for (console, refusals) in [(v1::Console::Unspecified, 0), (v1::Console::Pipes, 1)] {
-        let mut state = nodes();
-        let mut web = plain("default", "web");
-        let container = Arc::make_mut(&mut web.spec.container);
-        container.docker_defaults = true;
-        container.set_console(console);
-        apply(&mut state, [put(web)]);
-        assert_eq!(placements(&mut state).refusals.len(), refusals);
-    }
-}
-
 #[test]
 fn volumes_that_a_later_service_combines_get_the_same_node() {
     for (combined, node_count) in [("", 2), ("one two", 1)] {
@@ -115,17 +73,4 @@ fn volumes_that_a_later_service_combines_get_the_same_node() {
         let placed = placements(&mut state).assignments;
         assert_eq!((placed.len(), BTreeSet::from_iter(placed.iter().map(|it| &it.1)).len()), (2, node_count));
     }
-}
-
-#[test]
-fn containers_of_stacks_leave_a_downgraded_node_and_are_not_given_up_for_it() {
-    let mut state = nodes();
-    apply(&mut state, ["default", "prod"].map(|of| put(plain(of, "db"))));
-    run(&mut state, "default", "a");
-    run(&mut state, "prod", "a");
-    apply(&mut state, [downgrade("b")]);
-    let health = |node: &NodeId| if node.as_str() == "a" { Health::Down } else { Health::Ready };
-    assert_eq!(reconciler::plan(&state, health, Timestamp(9)).changes, [Change::Remove { id: "default".into() }]);
-    apply(&mut state, [downgrade("a")]);
-    assert_eq!(state.containers().map(|it| it.desired).collect::<Vec<_>>(), [Desired::Running, Desired::Removed]);
 }

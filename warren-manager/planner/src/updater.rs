@@ -63,7 +63,7 @@ pub(super) fn plan<'a>(
     if stored.is_judged()
         && let Some(measured) = baseline(stored)
     {
-        next.baseline = last_good::baseline(stored, measured, view).map(Box::new);
+        next.baseline = Some(Box::new(last_good::baseline(stored, measured, view)));
     }
     if let Some(retargeted) = last_good::pass_over_failed(&next, view) {
         plan.deployments.push(stored.move_to(retargeted, now));

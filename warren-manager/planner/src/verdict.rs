@@ -212,11 +212,6 @@ impl Verdicts {
         services.filter_map(|id| Some(state.service(id)?.qualified_name())).collect()
     }
 
-    /// The same as [`Self::observed_services`].
-    #[deprecated = "use `observed_services`"]
-    pub fn witnesses(&self, state: &State) -> BTreeSet<String> {
-        self.observed_services(state)
-    }
 
     /// Replaces the complaints of the [observed services](Self::observed_services).
     pub fn set_complaints(&self, state: &State, complaints: &[Complaint], now: Timestamp) {
@@ -238,11 +233,6 @@ impl Verdicts {
         }
     }
 
-    /// The same as [`Self::set_complaints`].
-    #[deprecated = "use `set_complaints`"]
-    pub fn hear(&self, state: &State, complaints: &[Complaint], now: Timestamp) {
-        self.set_complaints(state, complaints, now);
-    }
 
     /// Ignores the samples of a stack's deployments until a time, because a backup pauses one of its services.
     pub fn suspend(&self, state: &State, stack: &Stack, until: Timestamp) {

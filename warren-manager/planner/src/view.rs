@@ -3,7 +3,7 @@
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Availability, Change, Constraint, Container, DRAINING, Desired, Mode, Node, SCHEMA_18, SCHEMA_21, Service, State,
+    Availability, Change, Constraint, Container, Desired, Mode, Node, SCHEMA_21, Service, State,
     duration, ids::NodeId, writable_copies,
 };
 use warren_proto::v1::{DeploymentPhase, Mount, MountType, ScalingPhase};
@@ -62,14 +62,9 @@ impl<'a> ServiceView<'a> {
             && self.volumes_at.iter().all(|at| **at == node.id)
     }
 
-    /// Whether a node would also run it. A global service's container is created for a node that would not, and stays
-    /// pending to show the reason.
-    pub(super) fn can_take_over(&self, node: &Node) -> bool {
-        self.accepts_container(node) && node.can_run(&self.service.stack, &self.service.spec.container)
-    }
 
     fn is_taken_somewhere(&self) -> bool {
-        *self.taken_somewhere.get_or_init(|| self.state.nodes().any(|node| self.can_take_over(node)))
+        *self.taken_somewhere.get_or_init(|| self.state.nodes().any(|node| self.accepts_container(node)))
     }
 
     /// Whether a container is known to serve.
@@ -179,7 +174,7 @@ impl<'a> ServiceView<'a> {
         }
 
         // Keeping the node must not undo what the scheduler would do for a spread, an affinity or a rebalance.
-        let has_other_node = self.state.nodes().any(|other| other.id != node.id && self.can_take_over(other));
+        let has_other_node = self.state.nodes().any(|other| other.id != node.id && self.accepts_container(other));
         let deployment = self.state.active_deployment(&self.service.id);
         let is_release = deployment.is_some_and(|it| it.is_trial || it.restores.is_some());
         let is_placed_anywhere = self.service.spec.is_single() && self.service.spec.placement.is_none();
@@ -235,10 +230,9 @@ impl<'a> ServiceView<'a> {
             return;
         }
         let id = container.id.clone();
-        let schema = self.state.schema();
-        plan.changes.push(if self.may_serve(container) && schema >= DRAINING {
+        plan.changes.push(if self.may_serve(container) {
             Change::Drain { id }
-        } else if !container.status.serves() && schema >= SCHEMA_18 {
+        } else if !container.status.serves() {
             Change::RemoveUnready { id }
         } else {
             Change::Remove { id }

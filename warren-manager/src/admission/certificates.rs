@@ -14,7 +14,7 @@ use crate::{
     faults,
     ids::CertificateId,
     messages::validate::{self, Invalid},
-    state::{CERTIFICATES, Certification, Change, Expected, Ingress, Secret, State, TlsCertificate},
+    state::{Certification, Change, Expected, Ingress, Secret, State, TlsCertificate},
 };
 
 /// Reads an uploaded certificate, and checks that the ingresses that refer to it can use it now. Returns it with its
@@ -95,9 +95,6 @@ impl CertificateRules<'_> {
         expected: Expected,
     ) -> Result<Option<Change>, Error> {
         let spec = validate::certificate_spec(spec)?;
-        if state.schema() < CERTIFICATES {
-            return Err(Invalid::unsupported("spec").into());
-        }
         if known.is_some_and(|known| known.name != spec.name) {
             return Err(Invalid::new("spec.name", "cannot be changed").into());
         }

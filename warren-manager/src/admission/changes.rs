@@ -6,14 +6,13 @@ use warren_telemetry::signals;
 use crate::{
     admission::Admission,
     ids::ServiceId,
-    state::{Change, Expected, Mode, Service, ServiceSpec, TRACES},
+    state::{Change, Expected, Mode, Service, ServiceSpec},
 };
 
 /// Returns the `traceparent` of the current call, so that the start of the service's containers is part of its
 /// trace.
-fn trace(admission: &Admission) -> String {
-    let is_known = admission.store.view().schema() >= TRACES;
-    if is_known { signals::traceparent(&tracing::Span::current()) } else { String::new() }
+fn trace() -> String {
+    signals::traceparent(&tracing::Span::current())
 }
 
 /// Returns the change that creates a service.
@@ -27,7 +26,7 @@ pub(crate) fn create(admission: &Admission, stack: Stack, spec: ServiceSpec) -> 
         updated_at: now,
         generation: 1,
         virtual_index: 0,
-        trace: trace(admission),
+        trace: trace(),
         spec,
     };
     Change::PutService { service: Box::new(service), expected: Expected::Absent }
@@ -40,7 +39,7 @@ pub(crate) fn update(admission: &Admission, known: &Service, spec: ServiceSpec, 
     let service = Service {
         updated_at: admission.environment.now(),
         generation: known.generation + u64::from(is_deployment),
-        trace: trace(admission),
+        trace: trace(),
         spec,
         ..Service::clone(known)
     };

@@ -88,7 +88,7 @@ fn check_replicas(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<()
     }
 }
 
-/// Checks that isolation is enforced wherever it is asked for: agents of earlier versions run the stack `default`.
+/// Checks that networks are asked for only outside of the stack `default`, whose services all reach each other.
 fn check_networks(stack: &Stack, spec: &ServiceSpec) -> Result<(), Invalid> {
     if stack.is_default() && (spec.internal || !spec.networks.is_empty()) {
         let field = if spec.internal { "spec.internal" } else { "spec.networks" };

@@ -79,7 +79,7 @@ impl SecretRules<'_> {
         checked(&request.data)?;
         let now = self.0.environment.now();
         let state = self.0.store.view();
-        let stack = lookup::writable_stack(&state, &request.stack)?;
+        let stack = lookup::stack(&request.stack)?;
         let sequence = state.next_sequence(&stack, kind, &request.name);
         let sealed = self.0.vault.seal(&id, sequence, &request.data)?;
         Ok(Secret {

@@ -3,7 +3,7 @@
 use crate::{
     admission::Admission,
     control::scheduler::rebalance,
-    state::{Change, Mode, SCHEMA_17, State},
+    state::{Change, Mode, State},
 };
 
 /// Returns a change, and the moves that keep its service spread if it scales one down.
@@ -20,7 +20,7 @@ pub(crate) fn moves_after(admission: &Admission, change: &Change, before: &State
     let modes = (before.mode_of(before.service(&service.id)?), after.mode_of(service));
     // A single container is spread evenly anywhere.
     let shrinks = matches!(modes, (Mode::Replicated(old), Mode::Replicated(new)) if (2..old).contains(&new));
-    if !shrinks || before.schema() < SCHEMA_17 {
+    if !shrinks {
         return None;
     }
     let moved =

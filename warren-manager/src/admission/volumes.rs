@@ -11,7 +11,7 @@ use crate::{
     ids::VolumeId,
     lookup,
     messages::validate::{Invalid, object_name},
-    state::{DRAINING, State, TransferState, Volume},
+    state::{State, TransferState, Volume},
 };
 
 /// Maximum size of labels and options together, in bytes.
@@ -105,12 +105,9 @@ pub(crate) fn new_volume(
     state: &State,
     request: v1::CreateVolumeRequest,
 ) -> Result<Volume, Error> {
-    let stack = lookup::writable_stack(state, &request.stack)?;
+    let stack = lookup::stack(&request.stack)?;
     let label = format!("volume {:?}", stack.qualify(&request.name));
     checked(&request, policy).map_err(|invalid| Error::invalid_or_denied(invalid, &label))?;
-    if state.schema() < DRAINING && request.driver_options.contains_key(LEASE) {
-        return Err(Invalid::unsupported("driver_options.lease").into());
-    }
     let node = match request.node.as_str() {
         "" => None,
         name => Some(lookup::node(state, name)?.id.clone()),

@@ -58,17 +58,15 @@ impl Assigned {
 
     /// Returns until when an ended container stays assigned: until it is replaced. If no manager can be reached by
     /// then, the agent restarts the container. `None` if no delayed replacement is pending, if another container has
-    /// its port, or if the agent does not know the container and would therefore start it as a new one, or cannot
-    /// isolate it.
+    /// its port, or if the agent does not know the container and would therefore start it as a new one.
     fn replaced_at(&self, state: &State, container: &Container, moment: Moment) -> Option<Timestamp> {
         let has_it = match &self.sent {
             Some(sent) => sent.contains_key(&container.id),
             None => self.ended.contains(&container.id),
         };
-        let node = state.node(container.node.as_ref()?)?;
         // A client may have woken its service before the delay was over.
         let is_replaced = || state.later_in_slot(container).any(|later| later.is_live());
-        let may_restart = has_it && !is_replaced() && node.can_run(container.stack(), &container.revision.spec);
+        let may_restart = has_it && !is_replaced();
         let service = state.service(&container.service).filter(|_| may_restart && !has_lost_port(state, container))?;
         reconciler::next_try(service, container, moment)
     }

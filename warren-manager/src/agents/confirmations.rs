@@ -24,8 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 struct Confirmation {
     session: SessionNumber,
-    /// Whether the agent sends confirmations; agents of earlier versions do not.
-    confirms: bool,
     position: Option<Position>,
 }
 
@@ -90,8 +88,8 @@ impl Confirmations {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn opened(&self, node: &NodeId, session: SessionNumber, confirms: bool) {
-        self.nodes().insert(node.clone(), Confirmation { session, confirms, position: None });
+    pub(crate) fn opened(&self, node: &NodeId, session: SessionNumber) {
+        self.nodes().insert(node.clone(), Confirmation { session, position: None });
     }
 
     pub(crate) fn confirmed(&self, node: &NodeId, session: SessionNumber, position: Position) {
@@ -103,9 +101,9 @@ impl Confirmations {
         }
     }
 
-    /// Whether a node has applied this position. Agents that do not send confirmations count as up to date.
+    /// Whether a node has applied this position.
     fn has(&self, node: &NodeId, position: Position) -> bool {
         let nodes = self.nodes();
-        nodes.get(node).is_some_and(|known| !known.confirms || known.position.is_some_and(|at| at >= position))
+        nodes.get(node).is_some_and(|known| known.position.is_some_and(|at| at >= position))
     }
 }

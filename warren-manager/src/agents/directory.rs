@@ -27,7 +27,7 @@ use crate::{
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::{ipv6_for_ports, text},
     state::{
-        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_20, SCHEMA_21, Service, State,
+        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_21, Service, State,
     },
     store::Store,
 };
@@ -358,7 +358,7 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         sleep: sleep(state, service),
         start_rules: start_rules(state, service),
         prefer_local: service.spec.prefer_local,
-        ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),
+        ipv6_for_ports: ipv6_for_ports(&service.spec.container, &service.spec.ports),
         ..isolation
     }
 }
@@ -403,7 +403,7 @@ fn scaling_duty(state: &State, service: &Service) -> Option<v1::ScalingDuty> {
 }
 
 fn sleep(state: &State, service: &Service) -> Option<v1::SleepStatus> {
-    let scaling = state.scaling(&service.id).filter(|_| service.spec.may_sleep() && state.schema() >= SCHEMA_20)?;
+    let scaling = state.scaling(&service.id).filter(|_| service.spec.may_sleep())?;
     let is_asleep = matches!(scaling.phase, v1::ScalingPhase::FallingAsleep | v1::ScalingPhase::Asleep);
     Some(v1::SleepStatus {
         sleeps_well: is_asleep && can_wake(state, service),
@@ -512,7 +512,7 @@ fn node_entry(state: &State, node: &Node) -> v1::NodeEntry {
             Overlay::WireGuard => node.description.wireguard_public_key.clone(),
             Overlay::Vxlan => String::new(),
         },
-        supports_stacks: node.supports_stacks,
+        supports_stacks: true,
         passes_nat: state.schema() >= SCHEMA_21 && node.agent_schema.is_some_and(|schema| schema.get() >= SCHEMA_21),
         overlay: state.overlay().map(v1::Overlay::from).unwrap_or_default().into(),
         public_address: node.description.public_address.map(|address| address.to_string()).unwrap_or_default(),

@@ -1,15 +1,16 @@
 //! What an agent says about its node when a session begins. The state records it, so that later leaders know it before
 //! they hear from the agent.
 
-use std::{mem, num::NonZeroU32};
+use std::num::NonZeroU32;
 
+use tonic::Status;
 use warren_proto::v1;
 use warren_spec::Stack;
 
 use crate::{
     ids::NodeId,
     messages::{convert::is_plausible_copy, validate::object_name},
-    state::{Actor, Change, Origin, SCHEMA_17, SCHEMA_18, StoredVolumes, Transaction},
+    state::{Actor, Change, OLDEST_RUNNING_SCHEMA, State, StoredVolumes},
     store::{self, Store},
 };
 
@@ -18,60 +19,78 @@ const MAX_VOLUMES: usize = 10_000;
 const MAX_COPIES: usize = 1000;
 const MAX_ID: usize = 64;
 
-/// The facts of a `Hello` that the state does not have yet. Each waits for a schema that can store it.
-#[derive(Debug)]
-pub(super) struct Unrecorded {
-    supports_stacks: Option<bool>,
-    agent_schema: Option<u32>,
-    volumes: Option<StoredVolumes>,
-    /// Whether the node has no other volumes.
-    is_complete: bool,
-    copies: Vec<v1::StoredCopy>,
+/// Refuses an agent from before the latest release. Its containers keep running, as without a manager.
+pub(super) fn check_version(hello: &v1::Hello) -> Result<(), Status> {
+    if hello.schema < OLDEST_RUNNING_SCHEMA {
+        return Err(Status::failed_precondition("this agent is from before 0.3.0: upgrade it to the managers' version"));
+    }
+    Ok(())
 }
 
-impl Unrecorded {
-    pub(super) fn new(hello: &v1::Hello) -> Self {
-        // Once a volume is adopted, all nodes take its id for the name of a directory.
-        let is_id = |id: &str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        let checked = |name: &str| object_name(Stack::split(name).1).map(|_| name.to_owned()).unwrap_or_default();
-        let volumes = hello.volumes.iter().filter(|(id, _)| is_id(id)).take(MAX_VOLUMES);
-        let copies = hello.copies.iter().filter(|copy| {
-            [&copy.source, &copy.target].iter().all(|path| is_plausible_copy(&copy.id, path))
-                && !checked(&copy.service).is_empty()
-        });
-        Self {
-            copies: copies.take(MAX_COPIES).cloned().collect(),
-            is_complete: hello.lists_volumes && hello.volumes.len() <= MAX_VOLUMES,
-            supports_stacks: Some(hello.supports_stacks),
-            agent_schema: Some(hello.schema),
-            volumes: Some(volumes.map(|(id, name)| (id.as_str().into(), checked(name))).collect()),
-        }
+/// Writes the facts of a `Hello` that differ from the state.
+pub(super) async fn record(store: &Store, node: &NodeId, hello: &v1::Hello) -> Result<(), store::Error> {
+    let changes = changes(&store.view(), node, hello);
+    if !changes.is_empty() {
+        store.transact_as(Actor::default(), changes).await?;
+    }
+    Ok(())
+}
+
+fn changes(state: &State, node: &NodeId, hello: &v1::Hello) -> Vec<Change> {
+    let Some(known) = state.node(node) else { return Vec::new() };
+    let mut changes = Vec::new();
+    // The first two releases have stored their nodes without it, and the state assigns them no container of a stack.
+    if !known.supports_stacks {
+        changes.push(Change::SetStackSupport { id: node.clone(), supports_stacks: true });
+    }
+    let schema = NonZeroU32::new(hello.schema);
+    if known.agent_schema != schema {
+        changes.push(Change::SetAgentSchema { id: node.clone(), schema });
     }
 
-    /// Writes those that differ from the state, as far as `schema` allows.
-    pub(super) async fn record(&mut self, store: &Store, node: &NodeId, schema: u32) -> Result<(), store::Error> {
-        let mut changes = Vec::new();
-        if let Some(supports_stacks) = self.supports_stacks.take_if(|_| schema >= SCHEMA_17)
-            && store.view().node(node).is_some_and(|known| known.supports_stacks != supports_stacks)
-        {
-            changes.push(Change::SetStackSupport { id: node.clone(), supports_stacks });
-        }
-        if let Some(schema) = self.agent_schema.take_if(|_| schema >= SCHEMA_18).map(NonZeroU32::new)
-            && store.view().node(node).is_some_and(|known| known.agent_schema != schema)
-        {
-            changes.push(Change::SetAgentSchema { id: node.clone(), schema });
-        }
-        if let Some(volumes) = self.volumes.take_if(|_| schema >= SCHEMA_18) {
-            let state = store.view();
-            let absent = state.absence_report(node, &volumes).filter(|_| self.is_complete);
-            let copies = state.copies_report(node, mem::take(&mut self.copies));
-            let reports = [absent, copies, state.inventory_report(node, &volumes)];
-            changes.extend(reports.into_iter().flatten().map(Change::Inventory));
-        }
-        if !changes.is_empty() {
-            let origin = Some(Origin { actor: Actor::default(), at: store.now() });
-            store.transact(&Transaction { origin, changes, ..Transaction::default() }).await?;
-        }
-        Ok(())
+    let volumes = volumes(hello);
+    if hello.lists_volumes && hello.volumes.len() <= MAX_VOLUMES {
+        changes.extend(state.absence_report(node, &volumes).map(Change::Inventory));
+    }
+    changes.extend(state.copies_report(node, copies(hello)).map(Change::Inventory));
+    changes.extend(state.inventory_report(node, &volumes).map(Change::Inventory));
+    changes
+}
+
+fn volumes(hello: &v1::Hello) -> StoredVolumes {
+    // Once a volume is adopted, all nodes take its id for the name of a directory.
+    let is_id = |id: &str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let checked = |name: &String| if is_name(name) { name.clone() } else { String::new() };
+    let volumes = hello.volumes.iter().filter(|(id, _)| is_id(id)).take(MAX_VOLUMES);
+    volumes.map(|(id, name)| (id.as_str().into(), checked(name))).collect()
+}
+
+fn copies(hello: &v1::Hello) -> Vec<v1::StoredCopy> {
+    let copies = hello.copies.iter().filter(|copy| {
+        [&copy.source, &copy.target].iter().all(|path| is_plausible_copy(&copy.id, path)) && is_name(&copy.service)
+    });
+    copies.take(MAX_COPIES).cloned().collect()
+}
+
+fn is_name(qualified: &str) -> bool {
+    object_name(Stack::split(qualified).1).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{Node, SCHEMA, fixtures::*};
+
+    #[test]
+    fn a_node_of_the_first_releases_gets_containers_of_stacks_once_its_agent_is_upgraded() {
+        let mut state = founded();
+        let stored = Node { supports_stacks: false, ..node("n", 1, 1) };
+        apply(&mut state, [Change::PutNode(Box::new(stored)), Change::RaiseSchema(SCHEMA)]);
+        let (id, hello) = (NodeId::from("n"), v1::Hello { schema: SCHEMA, ..Default::default() });
+
+        let recorded = changes(&state, &id, &hello);
+        apply(&mut state, recorded);
+        assert!(state.node(&id).unwrap().can_run(&"shop".parse().unwrap(), &v1::ContainerSpec::default()));
+        assert_eq!(changes(&state, &id, &hello), []);
     }
 }

@@ -40,11 +40,6 @@ pub(crate) struct TransferCall {
     pub(crate) to: Answers<v1::ServeTransferResponse>,
 }
 
-#[derive(Debug)]
-struct ConnectedAgent {
-    session: Session,
-    supports_transfers: bool,
-}
 
 /// A request that waits for its agent's answer.
 #[derive(Debug)]
@@ -87,7 +82,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[derive(Debug, Default)]
 struct RelayState {
-    sessions: Mutex<HashMap<NodeId, ConnectedAgent>>,
+    sessions: Mutex<HashMap<NodeId, Session>>,
     logs: Waiting<v1::StreamLogsResponse>,
     stats: Waiting<v1::UploadStatsRequest>,
     execs: Waiting<v1::ExecResponse, Streaming<v1::ExecRequest>>,
@@ -100,15 +95,14 @@ pub(crate) struct Relay(Arc<RelayState>);
 
 impl Relay {
     /// Sets a node's session. Returns the earlier one if it has not ended.
-    pub(super) fn opened(&self, node: &NodeId, session: Session, supports_transfers: bool) -> Option<Session> {
-        let agent = ConnectedAgent { session, supports_transfers };
-        lock(&self.0.sessions).insert(node.clone(), agent).map(|earlier| earlier.session)
+    pub(super) fn opened(&self, node: &NodeId, session: Session) -> Option<Session> {
+        lock(&self.0.sessions).insert(node.clone(), session)
     }
 
     /// Removes a session that has ended, so that its stream ends. The node's newer session, if any, is kept.
     pub(super) fn closed(&self, node: &NodeId, session: &Session) {
         let mut sessions = lock(&self.0.sessions);
-        if sessions.get(node).is_some_and(|known| known.session.same_channel(session)) {
+        if sessions.get(node).is_some_and(|known| known.same_channel(session)) {
             sessions.remove(node);
         }
     }
@@ -134,7 +128,7 @@ impl Relay {
     }
 
     async fn send(&self, node: &NodeId, request: Message) -> Option<()> {
-        let session = lock(&self.0.sessions).get(node).map(|agent| agent.session.clone());
+        let session = lock(&self.0.sessions).get(node).cloned();
         session?.send(Ok(v1::ManagerMessage { message: Some(request) })).await.ok()
     }
 
@@ -225,9 +219,6 @@ impl Relay {
         node: &NodeId,
         request: v1::AgentTransferRequest,
     ) -> Result<TransferCall, Status> {
-        if lock(&self.0.sessions).get(node).is_some_and(|agent| !agent.supports_transfers) {
-            return Err(Status::failed_precondition("the node's agent is too old to transfer volumes: upgrade it"));
-        }
         let request = (request.id.clone(), Message::Transfer(request));
         let mut calls = self.request(node, request, |inner| &inner.transfers, ()).await?;
         calls.recv().await.ok_or_else(not_connected)?

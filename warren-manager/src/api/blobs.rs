@@ -16,7 +16,7 @@ use crate::{
     caller::Caller,
     ids::NodeId,
     messages::validate::Invalid,
-    state::{Digest, SCHEMA_17},
+    state::{Digest},
     store::quorum_ok,
 };
 use download::BlobStream;
@@ -91,7 +91,8 @@ impl blobs_server::Blobs for Blobs {
         request: Request<v1::CheckBlobsRequest>,
     ) -> Result<Response<v1::CheckBlobsResponse>, Status> {
         let digests = parse_digests(&request.get_ref().digests)?;
-        check_support(&self.context).await?;
+        // Fails early without a quorum.
+        self.context.store.read().await.map_err(Error::from)?;
         let mut missing = Vec::new();
         for digest in self.store.missing(&digests).await? {
             let offset = self.store.local.received(&digest).await.map_err(BlobError::from)?;
@@ -104,7 +105,8 @@ impl blobs_server::Blobs for Blobs {
         &self,
         request: Request<Streaming<v1::PushBlobRequest>>,
     ) -> Result<Response<v1::PushBlobResponse>, Status> {
-        check_support(&self.context).await?;
+        // Fails early without a quorum.
+        self.context.store.read().await.map_err(Error::from)?;
         let digest = self.receive(request.into_inner()).await?;
         self.store.replicate(&[digest].into()).await?;
         Ok(Response::new(v1::PushBlobResponse {}))
@@ -129,13 +131,6 @@ impl blobs_server::Blobs for Blobs {
     }
 }
 
-/// Checks that the cluster has a quorum, and that all managers can store blobs and images.
-pub(super) async fn check_support(context: &Context) -> Result<(), Error> {
-    if context.store.read().await?.schema() < SCHEMA_17 {
-        return Err(Error::Precondition(format!("pushed images and files {}", Invalid::unsupported("").why)));
-    }
-    Ok(())
-}
 
 /// Parses the field `digest` of a request.
 pub(super) fn parse_digest(text: &str) -> Result<Digest, Error> {

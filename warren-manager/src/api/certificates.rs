@@ -15,8 +15,8 @@ use crate::{
     admission::certificates::{CertificateRules, public_spec},
     clock::Timestamp,
     faults, lookup,
-    messages::validate::{self, Invalid},
-    state::{CertificateOwner, Change, Expected, Ingress, SCHEMA_17, State, TlsCertificate, Transaction},
+    messages::validate,
+    state::{CertificateOwner, Change, Expected, Ingress, State, TlsCertificate, Transaction},
 };
 
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ impl Certificates {
         validate::request_id(&request_id)?;
         let name = spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let state = self.0.store.read().await?;
-        let stack = lookup::writable_stack(&state, &stack)?;
+        let stack = lookup::stack(&stack)?;
         if !state.is_applied(&request_id) {
             let changes = CertificateRules(&self.0.admission)
                 .change(&state, &stack, spec, None, Expected::Absent)?
@@ -113,9 +113,6 @@ impl Certificates {
         let owner = owner(&state, &certificate)?;
         let now = self.0.environment.now();
         let renewed = owner.certification().renewed(now);
-        if renewed.is_forced && state.schema() < SCHEMA_17 {
-            return Err(Invalid::unsupported("certificate").into());
-        }
         // Other ingresses with the same hosts have failed for the same reason.
         let failed = CertificateOwner::all(&state)
             .filter(|it| !it.certification().problem.is_empty() && it.hosts() == owner.hosts());

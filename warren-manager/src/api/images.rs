@@ -12,7 +12,7 @@ use warren_spec::{ImageName, Reference};
 
 use super::{
     Context, Error,
-    blobs::{check_support, parse_digest},
+    blobs::{parse_digest},
     pages::page,
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     },
     confinement, lookup,
     messages::validate::{self, Invalid},
-    state::{Change, Digest, ImageChange, NamedImage, SCHEMA_17, State, Transaction},
+    state::{Change, Digest, ImageChange, NamedImage, State, Transaction},
 };
 
 /// Maximum length of a name: distribution's 255 characters for the repository, and room for a tag and a digest.
@@ -44,7 +44,8 @@ impl Images {
         if matches!(image.reference(), Reference::Digest(named) if *named != request.digest) {
             return Err(Invalid::new("name", format!("has another digest than {digest}")).into());
         }
-        check_support(&self.0).await?;
+        // Fails early without a quorum.
+        self.0.store.read().await?;
         let content = documents::content(&self.1, &digest).await.map_err(|error| match error {
             BlobError::Missing(_) => Error::Precondition(error.to_string()),
             error => error.into(),
@@ -57,9 +58,6 @@ impl Images {
 
     async fn delete(&self, request: v1::DeleteImageRequest) -> Result<(), Error> {
         let name = parse_name(&request.name)?.to_string();
-        if self.0.store.read().await?.schema() < SCHEMA_17 {
-            return Err(Error::NotFound { kind: "pushed image", name });
-        }
         self.write(request.request_id, ImageChange::Delete(name)).await
     }
 

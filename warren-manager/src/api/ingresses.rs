@@ -62,7 +62,7 @@ impl Ingresses {
         let began = Instant::now();
         let spec = validate::ingress_spec(request.spec)?;
         let state = self.0.store.read().await?;
-        let ingress = IngressRules(&self.0.admission).first(lookup::writable_stack(&state, &request.stack)?, spec);
+        let ingress = IngressRules(&self.0.admission).first(lookup::stack(&request.stack)?, spec);
         if !state.is_applied(&request.request_id) {
             IngressRules(&self.0.admission).check(&state, &ingress, None)?;
         }

@@ -65,7 +65,7 @@ impl Jobs {
         if let Some(spec) = &mut request.spec {
             spec.job.get_or_insert_default();
         }
-        let stack = lookup::writable_stack(&self.0.store.view(), &request.stack)?;
+        let stack = lookup::stack(&request.stack)?;
         let spec = checks::validated(&self.0.admission, &stack, request.spec)?;
         let spec = images::pinned(&self.0.admission, &stack, spec, None, false).await?;
         let (state, name) = (self.0.store.read().await?, stack.qualify(&spec.name));

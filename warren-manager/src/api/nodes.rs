@@ -161,7 +161,7 @@ impl Nodes {
                 subnet_index: 0,
                 availability,
                 labels,
-                supports_stacks: false,
+                supports_stacks: true,
                 agent_schema: None,
             };
             let changes = vec![Change::PutNode(Box::new(node))];

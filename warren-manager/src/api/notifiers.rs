@@ -13,7 +13,7 @@ use crate::{
     ids::NotifierId,
     lookup,
     messages::validate::{Invalid, object_name},
-    state::{Change, Ledger, Notifier, NotifierChange, SCHEMA_18, SCHEMA_20, Selection},
+    state::{Change, Ledger, Notifier, NotifierChange, Selection},
 };
 
 const MAX_NOTIFIERS: usize = 32;
@@ -87,12 +87,6 @@ impl NotifiersApi {
     async fn create(&self, request: v1::CreateNotifierRequest) -> Result<v1::Notifier, Error> {
         let notifier = self.validate(&request)?;
         let state = self.0.store.read().await?;
-        if state.schema() < SCHEMA_18 {
-            return Err(Invalid::unsupported("notifier").into());
-        }
-        if notifier.selection.omits_log_lines && state.schema() < SCHEMA_20 {
-            return Err(Invalid::unsupported("no_log_lines").into());
-        }
         if state.notifiers().filter(|other| other.name != request.name).count() >= MAX_NOTIFIERS {
             return Err(Error::Precondition(format!("a cluster can have {MAX_NOTIFIERS} notifiers: remove one first")));
         }

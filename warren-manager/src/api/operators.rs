@@ -14,7 +14,7 @@ use crate::{
     ids::OperatorId,
     lookup,
     messages::validate::{Invalid, object_name},
-    state::{Change, Grant, Invitation, Operator, OperatorRole, SCHEMA_17, State},
+    state::{Change, Grant, Invitation, Operator, OperatorRole, State},
     store,
 };
 
@@ -119,9 +119,6 @@ impl Operators {
             expires_at: access_ends,
             session: None,
         };
-        if state.schema() < operator.since() {
-            return Err(Invalid::unsupported(if operator.grant.is_admin() { "expires_in" } else { "role" }).into());
-        }
         let answer = shown(&operator);
         let id = operator.id.clone();
         let request_id = if is_repeated { String::new() } else { request.request_id };
@@ -139,9 +136,6 @@ impl Operators {
         state: &State,
         request: v1::UpdateOperatorRequest,
     ) -> Result<v1::UpdateOperatorResponse, Error> {
-        if state.schema() < SCHEMA_17 {
-            return Err(Invalid::unsupported("role").into());
-        }
         if request.all_stacks && !request.stacks.is_empty() {
             return Err(Invalid::new("all_stacks", "cannot be combined with stacks").into());
         }

@@ -8,7 +8,7 @@ use crate::{
     ids::NodeId,
     lookup,
     messages::{convert, validate},
-    state::{Change, Record as _, SCHEMA_17, Service, Transaction},
+    state::{Change, Record as _, Service, Transaction},
 };
 
 /// Handles `RebalanceService`.
@@ -21,9 +21,6 @@ pub(super) async fn run(
     validate::request_id(&request_id)?;
     let state = store.read().await?;
     let service = lookup::find::<Service>(&state, &service)?;
-    if state.schema() < SCHEMA_17 {
-        return Err(validate::Invalid::unsupported("rebalance").into());
-    }
     let RebalancePlan { moved, unsuitable_nodes } = if state.is_applied(&request_id) {
         // The request was repeated because the response was lost.
         let live = state.containers_of(&service.id).filter(|container| container.is_live());

@@ -45,7 +45,7 @@ impl Services {
 
     async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::CreateServiceResponse, Error> {
         let began = Instant::now();
-        let stack = lookup::writable_stack(&self.0.store.view(), &request.stack)?;
+        let stack = lookup::stack(&request.stack)?;
         let spec = checks::validated(&self.0.admission, &stack, request.spec)?;
         let spec = images::pinned(&self.0.admission, &stack, spec, None, false).await?;
         // If a client repeats a request because the response was lost, it receives the service that the first request

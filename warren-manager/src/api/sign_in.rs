@@ -15,7 +15,7 @@ use crate::{
     caller::Caller,
     messages::validate::Invalid,
     sso::provider::ProviderClient,
-    state::{Change, IdentityProvider, SCHEMA_20, SESSION_PREFIX, SessionChange, State},
+    state::{Change, IdentityProvider, SESSION_PREFIX, SessionChange, State},
 };
 
 #[derive(Debug)]
@@ -29,18 +29,13 @@ impl SignInApi {
         Self { opener: Opener::new(context.clone()), context }
     }
 
-    /// Reads the state, unless a manager could not store sessions.
-    async fn read(&self) -> Result<State, Error> {
-        let state = self.context.store.read().await?;
-        if state.schema() < SCHEMA_20 { Err(Invalid::unsupported("sso").into()) } else { Ok(state) }
-    }
 
     async fn commit(&self, changes: impl IntoIterator<Item = SessionChange>) -> Result<(), Error> {
         self.context.commit_once(String::new(), changes.into_iter().map(Change::Session).collect()).await
     }
 
     async fn put_provider(&self, request: v1::PutIdentityProviderRequest) -> Result<(), Status> {
-        let (state, vault) = (self.read().await?, &self.context.vault);
+        let (state, vault) = (self.context.store.read().await.map_err(Error::from)?, &self.context.vault);
         let settings = settings::validated(&state, request.provider).map_err(Error::from)?;
         ProviderClient::new(settings.clone())?.check().await?;
 
@@ -59,7 +54,7 @@ impl SignInApi {
     }
 
     async fn settings(&self) -> Result<v1::GetSignInSettingsResponse, Error> {
-        let state = self.read().await?;
+        let state = self.context.store.read().await.map_err(Error::from)?;
         let (authority, _) = signing::authority(&state, &self.context.vault)?;
         Ok(v1::GetSignInSettingsResponse {
             providers: state.identity_providers().map(|provider| provider.settings.clone()).collect(),
@@ -109,7 +104,7 @@ impl sign_in_server::SignIn for SignInApi {
         &self,
         _: Request<v1::ListSessionsRequest>,
     ) -> Result<Response<v1::ListSessionsResponse>, Status> {
-        let state = self.read().await?;
+        let state = self.context.store.read().await.map_err(Error::from)?;
         let mut all = Vec::from_iter(state.sessions());
         all.sort_by_key(|session| session.created_at);
         Ok(Response::new(v1::ListSessionsResponse {
@@ -121,7 +116,7 @@ impl sign_in_server::SignIn for SignInApi {
         &self,
         request: Request<v1::EndSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        let state = self.read().await?;
+        let state = self.context.store.read().await.map_err(Error::from)?;
         let ids = request.into_inner().ids.into_iter().map(|id| format!("{SESSION_PREFIX}{id}").as_str().into());
         let known = Vec::from_iter(ids.filter(|id| state.operator(id).is_some()));
         if !known.is_empty() {
@@ -142,7 +137,7 @@ impl sign_in_server::SignIn for SignInApi {
         &self,
         request: Request<v1::DeleteIdentityProviderRequest>,
     ) -> Result<Response<v1::DeleteIdentityProviderResponse>, Status> {
-        self.read().await?;
+        self.context.store.read().await.map_err(Error::from)?;
         self.commit([SessionChange::DeleteProvider(request.into_inner().name)]).await?;
         Ok(Response::new(v1::DeleteIdentityProviderResponse {}))
     }

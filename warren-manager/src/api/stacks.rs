@@ -20,7 +20,7 @@ use crate::{
         planner::{Deletion, Planner, is_issued, name_of},
         repeated, violations,
     },
-    state::{ACME_ACCOUNT, Object, RevisionSource, SCHEMA_17, State},
+    state::{ACME_ACCOUNT, Object, RevisionSource, State},
 };
 
 #[derive(Clone, Debug)]
@@ -115,10 +115,6 @@ impl stacks_server::Stacks for Stacks {
         let objects: Vec<_> = request.objects.into_iter().filter_map(|object| object.spec).collect();
         let plan = |planner: &mut Planner<'_>| {
             let state = planner.before();
-            lookup::writable_stack(state, &request.stack)?;
-            if prune.is_some() && state.schema() < SCHEMA_17 {
-                return Err(Invalid::unsupported("prune").into());
-            }
             planner.resolve_images(&request.resolve_images);
             planner.recreate(&request.recreate);
             violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;

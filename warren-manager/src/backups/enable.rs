@@ -11,8 +11,8 @@ use super::{Backups, mounts};
 use crate::{
     data::repository::{STATE_TAG, last_states, read_state},
     error::Error,
-    messages::validate::{Invalid, backup_settings},
-    state::{BackupChange, BackupSetup, Change, SCHEMA_18, SCHEMA_19, State, names_mount, names_volume, stack_of},
+    messages::validate::backup_settings,
+    state::{BackupChange, BackupSetup, Change, State, names_mount, names_volume, stack_of},
     transfers::link::AgentLink,
     trust::backup_keys::BackupKeys,
 };
@@ -31,17 +31,11 @@ pub(crate) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
     };
     let _writing = request.repository.as_ref().map(|_| backups.writer.try_acquire()).transpose().map_err(is_busy)?;
     let state = context.store.read().await?;
-    if state.schema() < SCHEMA_18 {
-        return Err(Invalid::unsupported("backup").into());
-    }
 
     let catalogue = state.catalogue();
     let former = catalogue.setup.as_ref().map(|setup| &setup.settings).or(catalogue.former_settings.as_deref());
-    // An earlier client does not know the setting, and must not turn it off.
+    // A request without the setting leaves it as it is.
     settings.host_paths = settings.host_paths.or(former.and_then(|former| former.host_paths)).filter(|is_on| *is_on);
-    if settings.host_paths() && state.schema() < SCHEMA_19 {
-        return Err(Invalid::unsupported("host_paths").into());
-    }
 
     let mut warnings = Vec::new();
     let mut changes = Vec::new();
@@ -156,14 +150,6 @@ async fn align_catalogue(
         }
     }
     found.retain(|backup| stored.contains(backup.id.as_str()) && !known.contains(backup.id.as_str()));
-    if state.schema() < SCHEMA_19 {
-        if found.iter().any(|backup| !backup.mounts.is_empty()) {
-            return Err(Error::Precondition(
-                "the repository has backups of a later version: upgrade all managers".to_owned(),
-            ));
-        }
-        found.iter_mut().flat_map(|backup| &mut backup.volumes).for_each(|copy| copy.not_dumped.clear());
-    }
     Ok(vec![
         BackupChange::Forget(known.difference(&stored).map(ToString::to_string).collect()),
         BackupChange::Import(found),

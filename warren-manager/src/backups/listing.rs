@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use warren_proto::v1::{self, BackupState};
 
-use super::mounts;
 use crate::{
     control::schedule::Schedule,
     lookup::Scope,
@@ -77,17 +76,6 @@ pub(super) fn uncovered(state: &State, setup: &BackupSetup, scope: &Scope) -> Ve
                 mounts.map(|mount| format!("what {name} may have written to {} on a removed node", mount.source)),
             );
         }
-    }
-    for stack in mounts::stacks(state).iter().filter(|stack| scope.includes(stack)) {
-        let mut unsupported = mounts::written(state, stack);
-        unsupported.retain(|written| {
-            written.is_certain && !written.is_supported(state) && setup.covers(state, &written.mount, &written.hostname)
-        });
-        found.extend(
-            unsupported
-                .iter()
-                .map(|written| format!("mount {}, until that node and the managers are upgraded", written.name())),
-        );
     }
     for volume in state.volumes().filter(|volume| scope.includes(&volume.stack) && !setup.excludes(volume)) {
         if let Some(kind) = volume.options.get("type").filter(|kind| !matches!(kind.as_str(), "" | "tmpfs"))

@@ -11,7 +11,6 @@ use warren_spec::Stack;
 use crate::{
     ids::NodeId,
     state::{Container, Service, State},
-    transfers::rules::has_schema_19,
 };
 
 /// A mount that is, or may be, written to.
@@ -50,7 +49,7 @@ pub(super) fn stacks(state: &State) -> BTreeSet<Stack> {
 pub(super) fn included(state: &State, stack: &Stack) -> Vec<WrittenMount> {
     let Some(setup) = &state.catalogue().setup else { return Vec::new() };
     let mut mounts = written(state, stack);
-    mounts.retain(|written| setup.covers(state, &written.mount, &written.hostname) && written.is_supported(state));
+    mounts.retain(|written| setup.covers(state, &written.mount, &written.hostname));
     mounts
 }
 
@@ -145,10 +144,6 @@ impl WrittenMount {
         self.mount.node_id.as_str().into()
     }
 
-    /// Whether the managers and its agent are new enough to back it up.
-    pub(super) fn is_supported(&self, state: &State) -> bool {
-        state.node(&self.node()).is_none_or(|node| has_schema_19(state, node))
-    }
 
     pub(super) fn has_writer(&self, service: &Service) -> bool {
         self.services.iter().any(|writer| writer.id == service.id)

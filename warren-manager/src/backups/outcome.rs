@@ -6,7 +6,7 @@ use super::{groups::VolumeGroup, mounts::WrittenMount};
 use crate::{
     clock::Timestamp,
     data::repository::mount_path,
-    state::{SCHEMA_19, State, Volume, duration, time_of},
+    state::{State, Volume, duration, time_of},
 };
 
 pub(super) struct GroupOutcome<'a> {
@@ -29,7 +29,7 @@ impl GroupOutcome<'_> {
     fn part(&self, id: &str, is_live: bool) -> v1::VolumeBackup {
         let report = self.report;
         let mut not_dumped: Vec<_> = self.group.services.iter().map(|service| service.qualified_name()).collect();
-        not_dumped.retain(|service| self.after.schema() >= SCHEMA_19 && report.not_dumped.contains(service));
+        not_dumped.retain(|service| report.not_dumped.contains(service));
         let error = report.refused.get(id).unwrap_or(&report.error).clone();
         let pause = report.pause.map(|pause| duration(&pause).into());
         let part = v1::VolumeBackup { error, not_dumped, pause, ..Default::default() };

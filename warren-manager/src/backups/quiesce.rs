@@ -14,7 +14,7 @@ use crate::{
     control::liveness::Health,
     ids::ContainerId,
     state::{Change, Container, Node, TransferStep},
-    transfers::{VolumeLock, link::AgentLink, rules::has_schema_19},
+    transfers::link::AgentLink,
 };
 
 /// How long the effects of a pause take to pass, and to be reported.
@@ -30,7 +30,6 @@ pub(super) struct Quiescence<'a> {
     backups: &'a Backups,
     group: &'a VolumeGroup,
     node: &'a Node,
-    locks: Vec<VolumeLock>,
     /// When containers were stopped, and how many of them had served.
     stopped: Option<(Instant, usize)>,
     _excuses: Vec<AgentLink>,
@@ -44,19 +43,12 @@ impl<'a> Quiescence<'a> {
     ) -> Result<Self, Status> {
         let backups = &operation.backups;
         let _excuses = excuse_checks(backups, &group.stack, group.max_pause() + RESTART).await;
-        let mut quiescence = Self { backups, group, node, locks: Vec::new(), stopped: None, _excuses };
-        if quiescence.to_stop().is_empty() {
+        let mut quiescence = Self { backups, group, node, stopped: None, _excuses };
+        let containers = quiescence.to_stop();
+        if containers.is_empty() {
             return Ok(quiescence);
         }
-        // Later agents hold the successors back themselves.
-        let needs_locks = !has_schema_19(&backups.context.store.view(), node);
-        for volume in group.volumes.iter().filter(|_| needs_locks) {
-            let state = backups.context.store.view();
-            let current = state.volume_named(&volume.stack, &volume.name).unwrap_or(volume);
-            quiescence.locks.push(backups.transfers.hold(current).await?);
-        }
-        // Again, now that no other can join them.
-        let containers = quiescence.to_stop();
+        // The agent holds their successors back.
         quiescence.stopped = Some((Instant::now(), quiescence.serving()));
         operation.commit(containers.iter().map(|id| Change::Remove { id: id.clone() }).collect()).await?;
         await_end(backups, &containers).await;
@@ -68,20 +60,9 @@ impl<'a> Quiescence<'a> {
         self,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<(T, Option<Duration>), Status> {
-        if self.locks.is_empty() {
-            tokio::try_join!(work, async { Ok(self.outage().await) })
-        } else {
-            Ok((work.await?, self.unlock().await.outage().await))
-        }
+        tokio::try_join!(work, async { Ok(self.outage().await) })
     }
 
-    async fn unlock(mut self) -> Self {
-        for lock in std::mem::take(&mut self.locks) {
-            // After a failure the lock is abandoned, which releases it too.
-            let _ = lock.release(Ok(()), TransferStep::Release).await;
-        }
-        self
-    }
 
     async fn outage(&self) -> Option<Duration> {
         let (since, served) = self.stopped?;

@@ -42,8 +42,6 @@ struct RestoreRun {
     operation: RunningOperation,
     record: v1::BackupRestore,
     force: bool,
-    /// Whether the managers and its nodes are new enough to finish it after an interruption.
-    is_resumable: bool,
     targets: Vec<RestoreTarget>,
     mounts: Vec<MountTarget>,
     /// Of the volumes that do not exist.
@@ -126,7 +124,7 @@ impl RestoreRun {
         by_node
     }
 
-    /// Returns a step of its mounts, if it has any: the managers may be too old for one.
+    /// Returns a step of its mounts, if it has any.
     fn of_mounts(&self, step: MountChange) -> Vec<Change> {
         if self.mounts.is_empty() { Vec::new() } else { vec![Change::Backup(BackupChange::Mounts(step))] }
     }
@@ -136,7 +134,7 @@ impl RestoreRun {
         let backups = &self.operation.backups;
         let repository = backups.keys(&backups.context.store.view())?.for_nodes(&backups.context.vault);
         for target in &mut self.targets {
-            target.reserve(backups, &repository, self.force, self.is_resumable).await?;
+            target.reserve(backups, &repository, self.force).await?;
         }
         // A host path comes before those within it, which it brings along.
         self.mounts.sort_by(|one, other| one.record.mount.source.cmp(&other.record.mount.source));
@@ -256,17 +254,11 @@ impl RestoreRun {
             }
         }
 
-        let volumes = self.targets.iter_mut().map(|target| (&mut target.link, self.is_resumable));
-        let mounts = self.mounts.iter_mut().map(|target| (&mut target.link, true));
-        let links = Vec::from_iter(volumes.chain(mounts));
-        for (link, confirms) in links {
-            let Some(link) = link else { continue };
-            if confirms {
-                link.proceed().await;
-                link.ready().await?;
-            } else {
-                link.unless_failed(async {}).await?;
-            }
+        let volumes = self.targets.iter_mut().filter_map(|target| target.link.as_mut());
+        let mounts = self.mounts.iter_mut().filter_map(|target| target.link.as_mut());
+        for link in Vec::from_iter(volumes.chain(mounts)) {
+            link.proceed().await;
+            link.ready().await?;
         }
         Ok(())
     }
@@ -284,8 +276,7 @@ impl RestoreRun {
         }
 
         let of_mounts = self.of_mounts(MountChange::Decide(self.record.id.clone()));
-        let decided = self.targets.iter_mut().filter(|target| self.is_resumable || target.source.is_none());
-        let decisions = decided.filter_map(|target| target.decision(&self.record.id)).collect();
+        let decisions = self.targets.iter_mut().filter_map(|target| target.decision(&self.record.id)).collect();
         self.operation.backups.transfers.advance_all(decisions, of_mounts).await?;
         self.targets.retain(|target| target.source.is_some());
         Ok(())
@@ -305,8 +296,7 @@ impl RestoreRun {
     async fn finish(&mut self) -> Result<(), Status> {
         self.decide().await?;
         if let Err(failure) = self.exchange().await {
-            let next = if self.is_resumable { RESUMED } else { "some volumes may be restored: repeat it with --force" };
-            return Err(Status::new(failure.code(), format!("{}; {next}", failure.message())));
+            return Err(Status::new(failure.code(), format!("{}; {RESUMED}", failure.message())));
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ use crate::{
     },
     ids::{ContainerId, NodeId, ServiceId},
     metrics::ManagerMetrics,
-    state::{Change, ContainerChange, ContainerState, Deployment, NODES_DOWN, State},
+    state::{Change, ContainerChange, ContainerState, Deployment, State},
     store::{self, Error, Store},
 };
 
@@ -363,8 +363,7 @@ impl Controller {
 /// Returns the changes for nodes that went down or came back, so that the next leader sends no connections to those
 /// that are down.
 fn changed_nodes(state: &State, health: impl Fn(&NodeId) -> Health) -> impl Iterator<Item = Change> {
-    let nodes = state.nodes().filter(|_| state.schema() >= NODES_DOWN);
-    nodes.filter_map(move |node| {
+    state.nodes().filter_map(move |node| {
         let (id, health) = (node.id.clone(), health(&node.id));
         let is_down = health == Health::Down;
         (health != Health::Unknown && is_down != state.is_down(&id)).then_some(Change::SetNodeDown { id, is_down })

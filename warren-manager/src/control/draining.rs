@@ -151,7 +151,7 @@ mod tests {
         directory.update(&State::default(), &state);
         let liveness = Liveness::new(HeartbeatOptions::default());
         let confirmations = Confirmations::new(liveness.clone(), watch::channel((0, 0)).1);
-        confirmations.opened(&id, 1, true);
+        confirmations.opened(&id, 1);
         let mut check = || {
             let (gone, next_end) =
                 find_drained(&state, &directory, &confirmations, &liveness, &Occupancies::default(), &mut leaving);

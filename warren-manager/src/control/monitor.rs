@@ -21,7 +21,7 @@ use crate::{
     lookup::Scope,
     masking,
     problems::ProblemSources,
-    state::{Change, IncidentChange, SCHEMA_19, stack_named},
+    state::{Change, IncidentChange, stack_named},
     store,
     telemetry::leads,
 };
@@ -83,7 +83,7 @@ impl Monitor {
             memory.date(&mut problems, now);
             return Some(v1::ListProblemsResponse { problems, incomplete: true });
         }
-        if !leads(&status) {
+        if !leads(&status) || store.view().needs_conversion() {
             memory.clear();
             return None;
         }
@@ -109,7 +109,7 @@ impl Monitor {
             let term = store.raft().status().term;
             current.take_if(|(known, _)| *known != term);
             let Some(list) = lists.borrow_and_update().clone() else { continue };
-            if store.view().schema() < SCHEMA_19 || (current.is_none() && self.take_over_incidents().await.is_err()) {
+            if current.is_none() && self.take_over_incidents().await.is_err() {
                 continue;
             }
 

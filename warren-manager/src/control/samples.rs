@@ -27,8 +27,6 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(5);
 /// Number of intervals without a message after which a node is asked again.
 const MAX_SILENT_INTERVALS: u32 = 10;
-/// Time after which an agent that is too old to send samples is asked again.
-const UPGRADE_POLL: Duration = Duration::from_secs(60);
 /// A service is a caller if it has sent a request within this time.
 const CALLERS_WINDOW: Duration = Duration::from_secs(300);
 /// The time whose requests stand in for those of old containers that have had too few.
@@ -136,11 +134,6 @@ impl SampleCollector {
         let renewable_at = Instant::now() + interval;
         loop {
             let message = timeout(interval * MAX_SILENT_INTERVALS, messages.recv()).await.ok()??.ok()?;
-            if message.stats.is_some() {
-                drop(messages);
-                sleep(UPGRADE_POLL).await;
-                return None;
-            }
             self.verdicts.record(&self.store.view(), node, message.samples, self.store.now());
             if Instant::now() >= renewable_at && services.has_changed().ok()? {
                 return Some(());

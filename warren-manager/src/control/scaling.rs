@@ -15,7 +15,7 @@ use super::{
 use crate::{
     agents::{Confirmations, ScalingInbox, directory::Followed},
     metrics::ManagerMetrics,
-    state::{Change, SCHEMA_19, State},
+    state::{Change, State},
     store::Store,
 };
 
@@ -116,9 +116,6 @@ impl ScalingLoop {
         state.autoscaled().find(|(service, _)| service.spec.may_sleep())?;
         state.nodes().filter(|node| self.liveness.health(&node.id).is_reachable()).find_map(|node| {
             let hostname = &node.description.hostname;
-            if node.agent_schema.is_none_or(|schema| schema.get() < SCHEMA_19) {
-                return Some(format!("the agent of node {hostname} is too old to wake it"));
-            }
             let is_unable = self.liveness.conditions(&node.id).iter().any(|it| it.kind == "wake_unavailable");
             is_unable.then(|| format!("node {hostname} has wake_unavailable"))
         })

@@ -16,7 +16,7 @@ use crate::{
     ids::NodeId,
     state::{
         Actor, Amounts, Availability, Container, ContainerState, Description, Desired, Node, Probes, Readiness,
-        SCHEMA_19, Service, State, Status, Timing, Volume, tcp_ports,
+        Service, State, Status, Timing, Volume, tcp_ports,
     },
 };
 
@@ -284,17 +284,17 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         inherited_copies: inherited.map(|(mount, copy)| (mount.target.clone(), copy.id.to_string())).collect(),
         predecessor: container.predecessor.as_ref().map(ToString::to_string).unwrap_or_default(),
         root_id: container.root.as_ref().map(ToString::to_string).unwrap_or_default(),
-        ipv6_for_ports: ipv6_for_ports(state, &container.revision.spec, &container.revision.ports),
+        ipv6_for_ports: ipv6_for_ports(&container.revision.spec, &container.revision.ports),
         at_most_once,
         has_started: at_most_once.filter(|_| container.status.state >= ContainerState::Starting),
     }
 }
 
 /// Docker publishes the ports of an IPv4 container over IPv6 too, with a proxy. The kernel cannot forward between the
-/// families, so here the container needs an address. Not before schema 19: a downgraded agent could not read its cache.
-pub(crate) fn ipv6_for_ports(state: &State, spec: &v1::ContainerSpec, ports: &[v1::Port]) -> Option<bool> {
+/// families, so here the container needs an address.
+pub(crate) fn ipv6_for_ports(spec: &v1::ContainerSpec, ports: &[v1::Port]) -> Option<bool> {
     let publishes = ports.iter().any(v1::Port::is_public);
-    (spec.ipv4_only && spec.docker_defaults && publishes && state.schema() >= SCHEMA_19).then_some(true)
+    (spec.ipv4_only && spec.docker_defaults && publishes).then_some(true)
 }
 
 /// Converts a volume. `used_by` lists the services that use it.

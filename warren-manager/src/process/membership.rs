@@ -12,7 +12,7 @@ use super::{Error, Options, hostname};
 use crate::{
     data::formation,
     peers::Peers,
-    state::{SCHEMA_17, State},
+    state::{State},
 };
 
 /// Interval between checks of address and hostname, and between attempts to have them recorded.
@@ -194,7 +194,7 @@ impl Membership {
     async fn rename(&self, from: &str, to: &str) -> bool {
         let state = self.state.borrow().clone();
         let (Some(manager), Ok(channel)) = (state.manager(self.raft.id()), self.own_channel()) else { return false };
-        if self.is_isolated() || state.schema() < SCHEMA_17 {
+        if self.is_isolated() {
             return false;
         }
         let request = v1::EnterManagerRequest { address: self.address(), hostname: to.to_owned() };

@@ -77,7 +77,7 @@ pub(crate) struct Application<'a> {
 
 /// Whether secrets may be sent to a URL, and keys be taken from it.
 pub(crate) fn is_secure(url: &str) -> bool {
-    url.starts_with("https://") || (url.starts_with("http://") && outbound::is_loopback(url))
+    outbound::is_https(url) || (url.starts_with("http://") && outbound::is_loopback(url))
 }
 
 /// Returns the nonce of a sign-in. Only who has its verifier can thus use the ID token that it leads to.

@@ -21,7 +21,7 @@ use crate::{
     confinement,
     error::Error,
     messages::validate::{self, Invalid},
-    state::{self, Change, DRAINING, Origin, RevisionSource, StackChange, State, Transaction},
+    state::{self, Change, Origin, RevisionSource, StackChange, State, Transaction},
     store,
 };
 
@@ -70,7 +70,7 @@ impl Applier {
             let (changes, mut objects) = planned?;
             // The store sees neither a dry run, nor the caller of a commit in another task.
             confinement::check(&state, &changes)?;
-            let transactions = self.transactions(&changes, attempt_id(request_id, attempt), state.schema())?;
+            let transaction = self.transaction(&changes, attempt_id(request_id, attempt), state.schema())?;
             // The dry run of an apply comes before its push, but no push follows that of a rollback.
             let is_rollback =
                 |change: &Change| matches!(change, Change::Stack(_, StackChange::Record(RevisionSource::Rollback(..))));
@@ -81,49 +81,40 @@ impl Applier {
                 objects.iter_mut().filter(|it| it.action() == PlanAction::Create).for_each(|it| it.id.clear());
                 return Ok(Some(v1::Plan { objects, planned_at, revision: 0 }));
             }
-            match self.commit(transactions, turn, began).await {
+            match self.commit(transaction, turn, began).await {
                 Err(store::Error::Rejected(_)) if attempt < ATTEMPTS => attempt += 1,
                 committed => return Ok(Some(v1::Plan { objects, planned_at, revision: committed? })),
             }
         }
     }
 
-    /// Returns the transaction with these changes, or none without changes. There are several only while managers of
-    /// earlier versions support one service in each.
-    fn transactions(&self, changes: &[Change], request_id: String, schema: u32) -> Result<Vec<Transaction>, Error> {
+    /// Returns the transaction with these changes, if the log can take it.
+    fn transaction(&self, changes: &[Change], request_id: String, schema: u32) -> Result<Transaction, Error> {
         let origin = Caller::current().map(|it| Origin { actor: it.actor(), at: self.admission.environment.now() });
-        let mut transactions: Vec<_> = changes
-            .split_inclusive(|change| schema < DRAINING && matches!(change, Change::PutService { .. }))
-            .map(|part| Transaction { origin: origin.clone(), changes: part.to_vec(), ..Transaction::default() })
-            .collect();
-        if let Some(last) = transactions.last_mut() {
-            last.request_id = request_id;
+        let transaction = Transaction { origin, changes: changes.to_vec(), request_id };
+        let size = state::encode(&transaction, schema).map_err(store::Error::from)?.len();
+        if size > MAX_COMMAND {
+            let limit = format!("the limit of one apply is {MAX_COMMAND} bytes ({} MiB)", MAX_COMMAND >> 20);
+            let why = format!("the changes take {size} bytes, and {limit}: apply some of the objects first");
+            return Err(Invalid::new("objects", why).into());
         }
-        for transaction in &transactions {
-            let size = state::encode(transaction, schema).map_err(store::Error::from)?.len();
-            if size > MAX_COMMAND {
-                let limit = format!("the limit of one apply is {MAX_COMMAND} bytes ({} MiB)", MAX_COMMAND >> 20);
-                let why = format!("the changes take {size} bytes, and {limit}: apply some of the objects first");
-                return Err(Invalid::new("objects", why).into());
-            }
-        }
-        Ok(transactions)
+        Ok(transaction)
     }
 
     /// Commits in a task of its own: if the client gives up, the turn must still last until the outcome is known.
     async fn commit(
         &self,
-        transactions: Vec<Transaction>,
+        transaction: Transaction,
         turn: OwnedMutexGuard<()>,
         began: Instant,
     ) -> Result<u64, store::Error> {
+        if transaction.changes.is_empty() {
+            return Ok(0);
+        }
         let store = self.admission.store.clone();
         let committed = async move {
-            let (_turn, mut revision) = (turn, 0);
-            for transaction in &transactions {
-                revision = store.transact_timed(transaction, began).await?;
-            }
-            Ok(revision)
+            let _turn = turn;
+            store.transact_timed(&transaction, began).await
         };
         tokio::spawn(committed.in_current_span()).await.map_err(|_| warren_raft::Error::Unknown)?
     }

@@ -27,7 +27,7 @@ use crate::{
     error::Error,
     messages::validate::{self, Invalid},
     state::{
-        Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, SCHEMA_19, SCHEMA_20, StackChange,
+        Change, Expected, Object, Record as _, Rejection, RevisionSource, StackChange,
         State, WrittenCopy,
     },
 };
@@ -124,9 +124,6 @@ impl<'a> Planner<'a> {
     /// Marks these objects as applied, so that a later `Apply` may prune them. If the plan changes anything, the stack
     /// gets a revision, after one for what has changed since its latest.
     pub(crate) fn record(&mut self, names: impl Iterator<Item = ObjectName>, source: RevisionSource) {
-        if self.before.schema() < SCHEMA_17 {
-            return;
-        }
         let (mut adopted, mut created) = (Vec::new(), Vec::new());
         for name in names {
             let unmarked = |state: &State| {
@@ -151,7 +148,7 @@ impl<'a> Planner<'a> {
         if prost::Message::encoded_len(origin) > MAX_BYTES {
             return Err(Invalid::new("origin", format!("must not be longer than {MAX_BYTES} bytes")));
         }
-        if self.before.schema() >= SCHEMA_19 && self.before.stack_origin(self.stack) != Some(origin) {
+        if self.before.stack_origin(self.stack) != Some(origin) {
             self.changes.push(self.of_stack(StackChange::SetOrigin(origin.clone())));
         }
         Ok(())
@@ -159,9 +156,6 @@ impl<'a> Planner<'a> {
 
     /// Records the commit that the stack is at, unless that is known and nothing changes. After [`Self::record`].
     pub(crate) fn set_source(&mut self, change: &v1::SourceChange) -> Result<(), Error> {
-        if self.before.schema() < SCHEMA_20 {
-            return Err(Invalid::unsupported("source").into());
-        }
         let source = validate::following::stack_source(change)?;
         let current = self.before.stack_source(self.stack);
         if current != change.expected.as_ref() {
@@ -224,10 +218,6 @@ impl<'a> Planner<'a> {
         in_use
     }
 
-    /// Returns the state with the planned changes.
-    pub(crate) fn into_state(self) -> State {
-        self.after
-    }
 
     /// Returns the changes, and what they do to each object.
     pub(super) fn finish(mut self) -> Result<(Vec<Change>, Vec<v1::PlannedObject>), Error> {

@@ -3,7 +3,7 @@
 use tonic::Status;
 use warren_proto::v1::{self, TransferOperation};
 
-use super::{Transfers, link::AgentLink, rules};
+use super::{Transfers, link::AgentLink};
 use crate::{
     ids::{NodeId, VolumeId},
     state::{Change, InventoryChange},
@@ -11,11 +11,11 @@ use crate::{
 
 impl Transfers {
     /// Gives a node's unclaimed copy of a volume an id of its own, during a turn with that volume. Returns `None` if
-    /// there is no such copy, or if the agent or a manager is too old.
+    /// there is no such copy.
     pub(crate) async fn detach_copy(&self, id: &VolumeId, node: &NodeId) -> Result<Option<VolumeId>, Status> {
         let state = self.store.view();
         let found = state.unclaimed_volumes().find(|found| found.id == id && found.node.id == *node);
-        let Some(found) = found.filter(|found| rules::has_schema_19(&state, found.node)) else { return Ok(None) };
+        let Some(found) = found else { return Ok(None) };
 
         let new_id = VolumeId::generate(&*self.environment);
         let request = v1::AgentTransferRequest {

@@ -84,11 +84,6 @@ impl AgentLink {
             Some(volume) => format!("{} on node {hostname}", volume.label()),
             None => format!("node {hostname}"),
         };
-        if node.agent_schema.is_none() {
-            return Err(Status::failed_precondition(format!(
-                "{subject}: its agent is too old for backups: upgrade it"
-            )));
-        }
         // An agent that is restarting must not cost a night's backup.
         let liveness = &transfers.liveness;
         while transfers.relay.reach(&node.id, liveness).await.is_err() && liveness.health(&node.id).is_reachable() {

@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     ids::NodeId,
     lookup,
-    state::{Container, Mode, Node, Record as _, SCHEMA_19, State, Volume},
+    state::{Container, Mode, Node, Record as _, State, Volume},
 };
 
 /// What a move does, given what the two nodes have. They differ from the record after the cluster's state was restored
@@ -59,10 +59,6 @@ pub(crate) fn check_whole(state: &State, volume: &Volume) -> Result<(), Error> {
     }
 }
 
-/// Whether the managers and a node's agent know the steps of schema 19.
-pub(crate) fn has_schema_19(state: &State, node: &Node) -> bool {
-    state.schema() >= SCHEMA_19 && node.agent_schema.is_some_and(|schema| schema.get() >= SCHEMA_19)
-}
 
 /// Returns the containers that mount a volume, or are about to.
 pub(crate) fn holders<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Container> {

@@ -90,7 +90,7 @@ pub use jobs::{JobChange, Run, RunOutcome};
 pub use managers::{JoinToken, Manager, TokenRole};
 use network::Numbers;
 pub use network::{ClusterNetwork, InvalidNetwork, NetworkV6};
-pub use nodes::{AGENT_LABELS, Availability, Description, Node, Probes, runs_on_any_agent};
+pub use nodes::{AGENT_LABELS, Availability, Description, Node, Probes};
 pub use notifiers::{Ledger, Notification, Notifier, NotifierChange, Selection};
 pub use operators::{Invitation, Operator, Session, Voucher};
 use queues::QueueKey;
@@ -295,7 +295,7 @@ pub const SCHEMA_20: u32 = 20;
 /// Schema of the release 0.2.0: autoscaling, incidents and backups of mounts.
 pub const SCHEMA_19: u32 = 19;
 /// Schema of the release a7b61abe: backups, notifiers and unclaimed volumes.
-pub const SCHEMA_18: u32 = 18;
+pub(crate) const SCHEMA_18: u32 = 18;
 /// Schema of the release 7c1a21c4: stacks, deployments, jobs, pushed content and roles.
 pub const SCHEMA_17: u32 = 17;
 /// First schema in which containers store the number of their revision instead of its content, and in which every
@@ -303,16 +303,16 @@ pub const SCHEMA_17: u32 = 17;
 pub(crate) const REVISIONS: u32 = 7;
 /// First schema in which containers report readiness, are replaced by a container that starts beside them, and are
 /// drained before they are stopped.
-pub const DRAINING: u32 = 8;
+pub(crate) const DRAINING: u32 = 8;
 /// First schema with ingresses.
 pub(crate) const INGRESSES: u32 = 9;
 /// First schema in which nodes are admitted with their hostname.
-pub const ADMITTED_HOSTNAMES: u32 = 10;
+pub(crate) const ADMITTED_HOSTNAMES: u32 = 10;
 /// First schema in which a change of an ingress restarts the request for its certificate only if it concerns the hosts
 /// or TLS.
 const KEPT_CERTIFICATIONS: u32 = 14;
 /// First schema with certificates that are independent of ingresses, and with DNS records for ACME challenges.
-pub const CERTIFICATES: u32 = 13;
+pub(crate) const CERTIFICATES: u32 = 13;
 /// First schema in which snapshots store a spec that several revisions have only once.
 const SHARED_SPECS: u32 = 13;
 /// First schema in which nodes report the failures that they have counted themselves.
@@ -320,10 +320,13 @@ pub(crate) const NODE_FAILURES: u32 = 11;
 /// First schema in which secrets and volumes cannot be deleted while a container of an earlier revision uses them.
 const EARLIER_REVISIONS_USE: u32 = 11;
 /// First schema that records which nodes are down.
-pub const NODES_DOWN: u32 = 12;
+pub(crate) const NODES_DOWN: u32 = 12;
 /// First schema in which services have the trace of the call that wrote them.
 pub const TRACES: u32 = 12;
-/// Oldest schema that is written. A cluster writes one between this and [`SCHEMA`]: see [`State::schema`].
+/// Oldest schema with which a cluster runs: that of the latest release. A leader converts the state of an earlier one
+/// before it does anything else, so no other crate needs to know those.
+pub const OLDEST_RUNNING_SCHEMA: u32 = SCHEMA_20;
+/// Schema of a state that was never raised. Releases have written logs in this one and in all later ones.
 pub const OLDEST_WRITTEN_SCHEMA: u32 = 5;
 /// Oldest schema that is read. Features of later schemas are treated as unused.
 pub(crate) const OLDEST_SCHEMA: u32 = 3;
@@ -340,6 +343,12 @@ impl State {
     #[must_use]
     pub fn schema(&self) -> u32 {
         self.schema.0
+    }
+
+    /// Returns whether this is a cluster's state from before [`OLDEST_RUNNING_SCHEMA`].
+    #[must_use]
+    pub fn needs_conversion(&self) -> bool {
+        self.cluster.is_some() && self.schema() < OLDEST_RUNNING_SCHEMA
     }
 
     /// Returns the revision of the last change: its log index.

@@ -187,7 +187,7 @@ pub struct Probes {
 }
 
 /// Whether agents that do not support stacks can run such containers. They would ignore the fields of schema 17.
-pub fn runs_on_any_agent(stack: &Stack, spec: &v1::ContainerSpec) -> bool {
+fn runs_on_any_agent(stack: &Stack, spec: &v1::ContainerSpec) -> bool {
     let mut spec = spec.clone();
     // Managers select the value of a version.
     secret_mounts_mut(&mut spec).for_each(|(_, mount)| mount.version = 0);

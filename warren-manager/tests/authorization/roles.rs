@@ -26,7 +26,7 @@ const ADMIN: &str = "
     ListSessions EndSessions PutIdentityProvider DeleteIdentityProvider GetSignInSettings
     UpdateCluster UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
     CreateNotifier ListNotifiers TestNotifier DeleteNotifier EnableBackups DisableBackups CheckBackups
-    DeleteIncident AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
+    DeleteIncident AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob";
 
 /// Reads a message from its JSON form.
 pub(super) fn message<T: serde::de::DeserializeOwned>(json: Value) -> T {
@@ -66,7 +66,7 @@ impl Manager {
         formation::set_up_joined(&directory.path().join("data"), &joined, &key.key_pem()).expect("set up");
         let authority = Authority::from_pem(self.authority.certificate_pem(), &self.authority.key_pem());
         let (token, cluster) = (self.worker_token.clone(), self.cluster.clone());
-        let follower = Self::serve(directory, token, authority.expect("an authority"), cluster, SCHEMA).await;
+        let follower = Self::serve(directory, token, authority.expect("an authority"), cluster).await;
         let caught_up = async {
             while whoami(&follower.dial(operator)).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -254,8 +254,8 @@ async fn a_temporary_admin_grants_no_access_but_can_take_it_away() {
 }
 
 #[tokio::test]
-async fn invalid_and_unsupported_grants_create_no_operator() {
-    let manager = Manager::start_as(16, |_, _, _| ()).await;
+async fn invalid_grants_create_no_operator() {
+    let manager = Manager::start().await;
     for (mut request, why) in [
         (json!({"stacks": ["shop"]}), "stacks: an admin has all"),
         (json!({"role": "OPERATOR_ROLE_DEPLOYER"}), "stacks: a deployer needs"),
@@ -266,8 +266,6 @@ async fn invalid_and_unsupported_grants_create_no_operator() {
         (json!({"expiresIn": "0s"}), "expires_in: must be between"),
         (json!({"expiresIn": "-5s"}), "expires_in: must be between"),
         (json!({"expiresIn": "40000000s"}), "expires_in: must be between"),
-        (json!({"role": "OPERATOR_ROLE_VIEWER"}), "role: cannot be used until all managers"),
-        (json!({"expiresIn": "9s"}), "expires_in: cannot be used until all managers"),
     ] {
         request["name"] = "ada".into();
         assert_status(&manager.create_operator(request).await.expect_err(why), Code::InvalidArgument, why);
@@ -275,9 +273,6 @@ async fn invalid_and_unsupported_grants_create_no_operator() {
     let of_later_version = v1::CreateOperatorRequest { name: "ada".to_owned(), role: 9, ..Default::default() };
     let refused = OperatorsClient::new(manager.root()).create_operator(of_later_version).await;
     assert_status(&refused.expect_err("unknown"), Code::InvalidArgument, "role: must be");
-    let _ = manager.invite("ada").await;
-    let refused = manager.update_operator(json!({"operator": "ada", "role": "OPERATOR_ROLE_VIEWER"})).await;
-    assert_status(&refused.expect_err("unsupported"), Code::InvalidArgument, "until all managers");
     manager.stop().await;
 }
 

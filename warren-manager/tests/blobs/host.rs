@@ -56,11 +56,7 @@ impl Host {
 
     /// Creates a cluster.
     pub(crate) async fn found() -> Self {
-        Self::of_schema(SCHEMA).await
-    }
-
-    pub(super) async fn of_schema(schema: u32) -> Self {
-        Self::with(|options| options.newest_schema = schema).await
+        Self::with(|_| {}).await
     }
 
     pub(crate) async fn with(configure: impl FnOnce(&mut Options)) -> Self {

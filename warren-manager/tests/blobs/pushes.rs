@@ -70,9 +70,6 @@ async fn refused_pushes_store_nothing() {
     host.restart(FULL).await;
     assert_fails(host.send(messages(&large(), 0)).await, Code::ResourceExhausted, "must stay free");
     assert_eq!(host.missing(&large()).await, Some(0));
-
-    let upgrading = Host::of_schema(16).await;
-    assert_fails(upgrading.send(vec![valid()]).await, Code::FailedPrecondition, "until all managers run this version");
 }
 
 #[tokio::test]
@@ -104,7 +101,12 @@ async fn a_node_reads_only_the_blobs_of_its_containers() {
     let description = Some(v1::NodeDescription { hostname: "node".to_owned(), ..Default::default() });
     let registration = v1::RegisterNodeRequest { node_id: id.clone(), description, ..Default::default() };
     NodesClient::new(node.clone()).register_node(registration).await.expect("registered");
-    let hello = v1::Hello { node_id: id, boot_id: "boot".to_owned(), supports_stacks: true, ..Default::default() };
+    let hello = v1::Hello {
+        node_id: id,
+        boot_id: "boot".to_owned(),
+        schema: warren_manager::state::SCHEMA,
+        ..Default::default()
+    };
     let hello = tokio_stream::once(v1::AgentMessage { message: Some(Message::Hello(hello)) });
     let session = DispatcherClient::new(node.clone()).session(hello.chain(tokio_stream::pending())).await;
     let _session = session.expect("a session");

@@ -23,7 +23,8 @@ async fn connect_node(host: &Host) -> (DispatcherClient<Channel>, Streaming<v1::
     let (id, node) = host.add_node().await;
     let registration: v1::RegisterNodeRequest = message(json!({"nodeId": id, "description": {"hostname": "node"}}));
     NodesClient::new(node.clone()).register_node(registration).await.expect("registered");
-    let hello: v1::AgentMessage = message(json!({"hello": {"nodeId": id, "bootId": "boot", "supportsStacks": true}}));
+    let hello: v1::AgentMessage =
+        message(json!({"hello": {"nodeId": id, "bootId": "boot", "schema": warren_manager::state::SCHEMA}}));
     let mut agent = DispatcherClient::new(node);
     let session = agent.session(iter([hello]).chain(pending())).await.expect("a session").into_inner();
     (agent, session)

@@ -4,7 +4,7 @@ use serde_json::json;
 use tonic::Code;
 use warren_proto::{
     details::Details,
-    v1::{self, Cause, validate_objects_request::Object},
+    v1::{self, Cause},
 };
 
 use super::{fields, objects::*, request};
@@ -72,21 +72,6 @@ async fn clashes_of_ports_and_hosts_name_both_stacks() {
     let single = v1::CreateServiceRequest { spec: Some(spec("web", port(81))), ..Default::default() };
     let status = manager.services().create_service(single).await.expect_err("refused");
     assert_eq!((status.code(), Details::of(&status).cause), (Code::AlreadyExists, Cause::PortTaken));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_calls_of_released_clients_keep_their_errors() {
-    let manager = Manager::current().await;
-    let specs = [spec("a", port(81)), spec("b", port(81))];
-    let objects = [Object::Volume(Default::default())].into_iter().chain(specs.clone().map(Object::Service));
-    let requests: Vec<_> = objects.map(|object| v1::ValidateObjectsRequest { object: Some(object) }).collect();
-    let answer = manager.services().validate_objects(tokio_stream::iter(requests)).await.expect("validated");
-    let invalid: Vec<_> = answer.get_ref().invalid.iter().map(|it| (it.index, it.field.as_str())).collect();
-    assert_eq!(invalid, [(0, "name"), (2, "spec.ports")]);
-
-    let requests = specs.map(|spec| v1::ApplyServicesRequest { spec: Some(spec) });
-    let status = manager.services().apply_services(tokio_stream::iter(requests)).await.expect_err("refused");
-    assert_eq!((status.code(), manager.objects("").await.as_str()), (Code::AlreadyExists, ""));
 }
 
 #[tokio::test(start_paused = true)]

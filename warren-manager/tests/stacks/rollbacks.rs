@@ -557,13 +557,3 @@ async fn a_rollback_starts_no_service_whose_migration_never_succeeded() {
     let refusal = manager.undo_stack(0).await.expect_err("refused");
     assert!(refusal.message().contains("it depends on job migrate, which has not succeeded"), "{refusal}");
 }
-
-#[tokio::test(start_paused = true)]
-async fn nothing_is_kept_while_managers_of_a_release_read_the_snapshots() {
-    let manager = Manager::of_schema(16).await;
-    manager.apply("", &[secret("key", "one"), user("web", 0, "a")]).await;
-    let first = manager.key();
-    manager.apply("", &[secret("key", "two")]).await;
-    assert!(!manager.keeps(&first) && manager.history().await.is_empty());
-    assert!(manager.undo("web", 0).await.expect_err("refused").message().contains("manager"));
-}

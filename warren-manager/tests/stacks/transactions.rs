@@ -79,22 +79,18 @@ async fn only_changed_objects_count_towards_the_size_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn released_schemas_support_only_the_default_stack() {
-    for schema in [6, 16] {
-        let manager = Manager::of_schema(schema).await;
-        let objects = |value: &str| [secret("key", value), volume("data"), database(0, value), service("web")];
-        manager.apply("default", &objects("a")).await;
-        assert_eq!(
-            steps(&manager.apply("", &objects("b")).await),
-            "Update key, Unchanged data, Update db, Unchanged web"
-        );
-        assert_eq!(fields(&manager.refused(request("prod", &objects("a"))).await), ["stack"]);
-        assert_eq!(fields(&manager.refused(pruning("", &objects("a"))).await), ["prune"]);
-        let spec = Some(spec("web", json!({})));
-        let single = v1::CreateServiceRequest { spec, stack: "prod".to_owned(), ..Default::default() };
-        let refused = manager.services().create_service(single).await.expect_err("refused");
-        assert!(refused.message().starts_with("stack: cannot be used until all managers"), "{refused}");
-    }
+async fn the_state_of_an_earlier_release_is_converted_before_anything_else_is_done() {
+    // This one cannot convert it, like a leader beside a manager of that release.
+    let disk = Disk::default();
+    let unable = Manager::start_with(&disk, 1, |settings| settings.newest_schema = 19).await;
+    let refused = unable.create("web", 0).await.expect_err("refused");
+    assert!(refused.message().contains("schema 19, and is converted once no manager from before"), "{refused}");
+    assert_eq!(unable.core.state().services().count(), 0);
+    unable.stop().await;
+
+    let manager = Manager::start_with(&disk, 2, |_| {}).await;
+    assert_eq!(manager.core.state().schema(), warren_manager::state::SCHEMA);
+    manager.create("web", 0).await.expect("created");
 }
 
 /// Resolves all tags to one digest, and records the credentials of each request.

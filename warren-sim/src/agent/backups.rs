@@ -57,7 +57,7 @@ impl TaskCall {
     }
 
     async fn fetch(&mut self, task: v1::FetchTask) -> Option<Answer> {
-        for _ in 0..2 + u32::from(task.confirms) {
+        for _ in 0..3 {
             self.ask(Answer::Ready(v1::VolumeCopy::default())).await?;
             self.work(500).await?;
         }

@@ -300,17 +300,18 @@ impl Node {
     }
 
     /// Like [`Self::propose`], for the first command of a newer version. No manager becomes a member between the check
-    /// that all members can read that version and the command, so none gets a log that it cannot read.
+    /// that all members can read that version and the command, so none gets a log that it cannot read. `if_stopped` is as
+    /// for [`Self::min_supported_schema`].
     ///
     /// # Errors
     ///
     /// Also [`Error::Unsupported`], when a member cannot read the version or does not answer.
-    pub async fn propose_newer(&self, version: u32, command: String) -> Result<String, Error> {
+    pub async fn propose_newer(&self, version: u32, if_stopped: Option<u32>, command: String) -> Result<String, Error> {
         let _no_new_members = self.changes.lock().await;
         let stopped = |error: &dyn std::error::Error| Error::Stopped(error.to_string());
         let leader = |state: &RaftState<Config>| state.vote_ref().leader_id;
         let leader = self.raft.with_raft_state(leader).await.map_err(|error| stopped(&error))?;
-        let supported = self.min_supported_schema().await;
+        let supported = self.min_supported_schema(if_stopped).await;
         if supported.is_none_or(|supported| supported < version) {
             return Err(Error::Unsupported { version, supported });
         }
@@ -562,8 +563,8 @@ impl Node {
     }
 
     /// Returns the newest version of commands that all members' state machines can read. Asks each member; `None` if
-    /// one does not answer.
-    pub async fn min_supported_schema(&self) -> Option<u32> {
+    /// one does not answer. A member that has stopped answering altogether counts as reading `if_stopped`.
+    pub async fn min_supported_schema(&self, if_stopped: Option<u32>) -> Option<u32> {
         let own = self.status().id;
         // The status may lack a member that was just added.
         let others = move |state: &RaftState<Config>| -> Vec<(u64, String)> {
@@ -572,7 +573,19 @@ impl Node {
         };
         let others = self.raft.with_raft_state(others).await.ok()?;
         let answers = join_all(others.iter().map(|(id, address)| self.supported_version_at(*id, address))).await;
-        answers.into_iter().try_fold(self.reads, |all, reads| Some(all.min(reads?)))
+
+        let status = self.status();
+        let mut oldest = self.reads;
+        for ((id, _), answer) in others.iter().zip(answers) {
+            let reads = match answer {
+                Some(reads) => reads,
+                // It takes the log, and has only missed the question.
+                None if status.answers(*id) => return None,
+                None => if_stopped?,
+            };
+            oldest = oldest.min(reads);
+        }
+        Some(oldest)
     }
 
     /// Returns the newest version of commands that the member at `address` can read; `None` if it does not answer.

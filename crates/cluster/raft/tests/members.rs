@@ -247,6 +247,32 @@ async fn a_new_manager_catches_up_before_it_votes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_manager_that_is_stopped_can_be_assumed_to_read_a_version() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let channels = Channels::default();
+    let mut nodes = HashMap::new();
+    for (id, reads) in [(1, 4), (2, 4), (3, 1)] {
+        nodes.insert(id, start(&options(id), directory.path(), &channels, Versions { reads, written: 0 }).await);
+    }
+    let leader = &nodes[&1];
+    until("manager 1 leads", || leader.status().is_leader.then_some(())).await;
+    for id in [2, 3] {
+        leader.add_voter(id, &format!("manager-{id}")).await.expect("joins");
+    }
+    assert_eq!(leader.min_supported_schema(Some(3)).await, Some(1));
+
+    channels.nodes.write().expect("no panics").remove("manager-3");
+    nodes[&3].shutdown().await;
+    assert_eq!(leader.min_supported_schema(Some(3)).await, None, "it has answered a moment ago");
+    until("it counts as stopped", || (!leader.status().answers(3)).then_some(())).await;
+    assert_eq!(leader.min_supported_schema(None).await, None);
+    assert_eq!(leader.min_supported_schema(Some(3)).await, Some(3));
+    for id in [1, 2] {
+        nodes[&id].shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_manager_joins_while_the_log_changes_to_a_version_that_it_cannot_read() {
     let directory = tempfile::tempdir().expect("a directory");
     let channels = Channels::default();
@@ -258,7 +284,7 @@ async fn no_manager_joins_while_the_log_changes_to_a_version_that_it_cannot_read
     until("manager 1 leads", || leader.status().is_leader.then_some(())).await;
     let write = |version: u32| {
         let leader = leader.clone();
-        tokio::spawn(async move { leader.propose_newer(version, version.to_string()).await })
+        tokio::spawn(async move { leader.propose_newer(version, None, version.to_string()).await })
     };
     let join = |id: u64| {
         let leader = leader.clone();

@@ -98,7 +98,7 @@ impl IncidentPlanner {
 
             if incident.is_unwritten && self.take_write(now) {
                 incident.is_unwritten = false;
-                changes.push(IncidentChange::Put(retention::for_schema(incident.record.clone(), state)));
+                changes.push(IncidentChange::Put(incident.record.clone()));
                 if has_ended {
                     continue;
                 }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use warren_manager_state::{Incident, SCHEMA_20, State, clock::Timestamp, ids::IncidentId, stack_named, time_of};
+use warren_manager_state::{Incident, State, clock::Timestamp, ids::IncidentId, stack_named, time_of};
 use warren_proto::v1;
 use warren_spec::Stack;
 
@@ -81,15 +81,6 @@ pub(super) fn for_record(mut cause: v1::RootCause) -> v1::RootCause {
     cause
 }
 
-/// Drops what the managers of an earlier release could not read.
-pub(super) fn for_schema(mut record: Incident, state: &State) -> Incident {
-    if state.schema() < SCHEMA_20 {
-        for cause in record.parts.iter_mut().flat_map(|part| part.cause.iter_mut().chain(&mut part.earlier_causes)) {
-            visit_all(cause, &|cause| cause.set_severity(v1::Severity::Unspecified));
-        }
-    }
-    record
-}
 
 /// Visits a cause and those within it.
 fn visit_all(cause: &mut v1::RootCause, visit: &dyn Fn(&mut v1::RootCause)) {

@@ -19,7 +19,6 @@ use warren_manager_state::{
     Container, ContainerState, Desired, Service, State, clock::Timestamp, ids::NodeId, time_of,
 };
 use warren_proto::{
-    legacy,
     v1::{self, JobRunState, Problem, Severity},
 };
 use warren_spec::{CLIENT_WAIT, Stack};
@@ -188,7 +187,7 @@ impl<'a> Slots<'a> {
         }
 
         let mut statuses = self.not_serving.iter().map(|container| &container.status);
-        let is_pulling = statuses.any(|status| status.downloading || legacy::is_downloading(&status.message));
+        let is_pulling = statuses.any(|status| status.downloading);
         let is_new = now.since(service.updated_at) < STARTING || follows_restore(&service.qualified_name(), state, now);
         if are_on_their_way && (is_new || is_pulling) {
             return Some(Severity::Info);

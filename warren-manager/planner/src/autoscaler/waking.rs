@@ -37,7 +37,7 @@ impl<'a> ServiceRound<'a> {
 
     /// Plans for a service that is awake. `None` as long as all is well.
     pub(super) fn follow_outage(&self, track: &mut Track) -> Option<ScalingStep> {
-        if !self.is_on_call() {
+        if !self.service.spec.may_sleep() {
             return None;
         }
         let uptime = self.observed.uptime;
@@ -131,7 +131,7 @@ impl<'a> ServiceRound<'a> {
     }
 
     fn enter(&self, phase: ScalingPhase, refusal: Option<ClientRefusal>) -> ScalingStep {
-        let refusal = refusal.filter(|_| self.is_on_call());
+        let refusal = refusal.filter(|_| self.service.spec.may_sleep());
         ScalingStep { refusal, ..self.step(phase, self.scaling.replicas, String::new()) }
     }
 

@@ -24,10 +24,6 @@ pub enum Refusal {
     Constraint(usize),
     /// The node lacks the cgroup controller that enforces a limit of the container.
     Controller(Controller),
-    /// The container is not in the stack `default`, and the node's agent cannot isolate it.
-    Stacks,
-    /// The container has settings that the node's agent does not know.
-    Settings,
     /// The pushed image is for other architectures.
     Architecture,
     /// The container whose network namespace it joins does not run on the node.
@@ -65,8 +61,6 @@ impl Refusal {
             Self::Drained => "drained",
             Self::Constraint(_) => "constraint",
             Self::Controller(_) => "controller",
-            Self::Stacks => "stacks",
-            Self::Settings => "settings",
             Self::Architecture => "architecture",
             Self::SharedNetwork => "shared_network",
             Self::Memory => "memory",
@@ -97,8 +91,6 @@ impl Refusal {
             Self::Controller(absent) => {
                 return format!("cannot enforce the limit without the cgroup controller {}", absent.name());
             }
-            Self::Stacks => "its agent is too old for stacks",
-            Self::Settings => "its agent is too old for these settings",
             Self::Architecture => "the image is for another architecture",
             Self::SharedNetwork => return format!("not running {}, whose network it joins", revision.spec.network_of),
             Self::Memory => "not enough memory left",

@@ -247,7 +247,7 @@ impl<'a> Slot<'a> {
             && never_started(ended)
             && ended.pinned.is_none()
             && ended.failures < OTHER_NODES
-            && view.state.nodes().any(|node| view.can_take_over(node) && !has_failed_on(&node.id))
+            && view.state.nodes().any(|node| view.accepts_container(node) && !has_failed_on(&node.id))
     }
 
     /// Plans a container. `after` is the one that ended by itself, `beside` the one that serves until it is ready.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use warren_manager_state::{Baseline, Deployment, SCHEMA_18, SCHEMA_19, SCHEMA_21};
+use warren_manager_state::{Baseline, Deployment, SCHEMA_21};
 use warren_proto::v1::{VerdictOutcome, VerdictReason};
 
 use crate::view::ServiceView;
@@ -15,15 +15,11 @@ use crate::view::ServiceView;
 const UNPROVEN_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the baseline that a deployment stores for what was `measured` of its old containers.
-pub(super) fn baseline(deployment: &Deployment, mut measured: Baseline, view: &ServiceView<'_>) -> Option<Baseline> {
-    let schema = view.state.schema();
-    if schema < SCHEMA_21 || has_old_worked(deployment, view) {
+pub(super) fn baseline(deployment: &Deployment, mut measured: Baseline, view: &ServiceView<'_>) -> Baseline {
+    if view.state.schema() < SCHEMA_21 || has_old_worked(deployment, view) {
         measured.has_failed = false;
     }
-    if schema < SCHEMA_19 {
-        measured.rejections = None;
-    }
-    (schema >= SCHEMA_18).then_some(measured)
+    measured
 }
 
 /// Whether the revision that a deployment replaces is known to have worked, whatever its present containers show.

@@ -5,7 +5,7 @@
 //! could explain failures.
 
 use warren_manager_state::{
-    Change, ContainerState, Deployment, Desired, Mode, Rollback, SCHEMA_20, Service, UpdatePolicy,
+    Change, ContainerState, Deployment, Desired, Mode, Rollback, Service, UpdatePolicy,
 };
 use warren_proto::v1::{self, FailureAction, ScalingPhase, VerdictOutcome, VerdictReason};
 
@@ -15,7 +15,7 @@ use crate::{Health, view::ServiceView};
 /// Puts a deployment that has just ended on probation, if that could lead to a rollback.
 pub(super) fn begin(ended: &mut Deployment, view: &ServiceView<'_>, policy: &UpdatePolicy, insight: Insight<'_>) {
     let is_open = ended.is_trial && ended.failure().is_none() && ended.accepted.is_empty();
-    if !is_open || !is_wanted(policy) || view.state.schema() < SCHEMA_20 {
+    if !is_open || !is_wanted(policy) {
         return;
     }
     let now = view.moment.now;

@@ -10,7 +10,7 @@ use crate::{
     caller::Caller,
     data::backup,
     ids::NodeId,
-    state::{Change, SCHEMA_17, SealedAuthority, State},
+    state::{Change, SealedAuthority, State},
     trust::vault::UnlockKey,
 };
 
@@ -35,9 +35,6 @@ impl ClusterApi {
         let mut state = self.0.store.read().await?;
         let node = NodeId::from(id);
         if caller.is_root() && !state.is_admitted(&node) {
-            if state.schema() < SCHEMA_17 {
-                return Err(Error::Precondition("not all managers have been upgraded".to_owned()));
-            }
             self.change(vec![Change::EnrollNode { id: node }]).await?;
             // A CA rotation has not waited for this node so far, and may have advanced.
             state = self.0.store.view();

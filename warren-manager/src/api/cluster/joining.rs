@@ -11,7 +11,7 @@ use crate::{
     control::liveness::{Health, Liveness},
     ids::NodeId,
     messages::validate::{self, Invalid},
-    state::{ADMITTED_HOSTNAMES, Change, JoinToken, Manager, OLDEST_WRITTEN_SCHEMA, State, TokenRole},
+    state::{Change, JoinToken, Manager, State, TokenRole},
     store,
 };
 
@@ -79,8 +79,7 @@ impl ClusterApi {
                     let keeps = nodes::is_id(&own) && state.is_new_node(&own);
                     let id = if keeps { own } else { NodeId::generate(&*self.0.environment) };
                     let admitted = (Role::Worker, id.to_string());
-                    let knows = state.schema() >= ADMITTED_HOSTNAMES;
-                    let hostname = if knows { request.hostname.clone() } else { String::new() };
+                    let hostname = request.hostname.clone();
                     (v1::Role::Worker, Some(Change::AdmitNode { id, hostname }), admitted)
                 }
                 None => {
@@ -94,9 +93,8 @@ impl ClusterApi {
             if request.taken().any(|taken| taken == role) {
                 return Err(taken(role));
             }
-            let reads = request.schema.max(OLDEST_WRITTEN_SCHEMA);
-            if role == v1::Role::Manager && reads < state.schema() {
-                return Err(too_old("this manager", reads, state.schema()));
+            if role == v1::Role::Manager && request.schema < state.schema() {
+                return Err(too_old("this manager", request.schema, state.schema()));
             }
             let Some(change) = change else { return Ok(admitted) };
             match self.change(vec![change]).await {

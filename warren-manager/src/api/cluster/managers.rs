@@ -12,7 +12,7 @@ use crate::{
     api::Error,
     caller::Caller,
     messages::validate::Invalid,
-    state::{Change, Manager, SCHEMA_17, State},
+    state::{Change, Manager, State},
     store,
 };
 
@@ -54,7 +54,7 @@ impl ClusterApi {
         })?;
         if hostname.is_empty() {
             tracing::info!(manager = id, address, "a manager was added to the Raft group");
-        } else if hostname != manager.hostname && state.schema() >= SCHEMA_17 {
+        } else if hostname != manager.hostname {
             check_hostname(&hostname)?;
             self.change(vec![Change::RenameManager { id, hostname }]).await?;
         }

@@ -14,7 +14,7 @@ use crate::{
         validate::{self, Invalid},
     },
     state::{
-        Change, Record as _, Revision, Rollback, SCHEMA_17, Service, State, Transaction, kind_name, secret_mounts,
+        Change, Record as _, Revision, Rollback, Service, State, Transaction, kind_name, secret_mounts,
     },
 };
 
@@ -54,9 +54,6 @@ pub(super) async fn roll_back(
     let known = lookup::find::<Service>(&before, &service)?;
     if known.spec.job.is_some() {
         return Err(Error::Precondition(format!("{} is rolled back only with its stack", known.label())));
-    }
-    if before.schema() < SCHEMA_17 {
-        return Err(Invalid::unsupported("rollback").into());
     }
     if before.is_applied(&request_id) || revision == known.generation {
         let restored = before.deployment(&known.id).and_then(|it| it.restores).filter(|_| revision == 0);

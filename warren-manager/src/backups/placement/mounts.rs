@@ -10,7 +10,6 @@ use crate::{
     control::scheduler::{can_reserve, linked},
     ids::VolumeId,
     state::{Availability, Container, Node},
-    transfers::rules::has_schema_19,
 };
 
 /// The least is the best.
@@ -39,7 +38,7 @@ impl<'a> VolumePlacer<'a> {
                 tied.push(left.remove(at));
             }
             let node = self.candidates(&tied, volumes, &taken).into_iter().find(|node| {
-                has_schema_19(self.state, node) && tied.iter().all(|chosen| self.is_free(chosen, node, &tied, &taken))
+                tied.iter().all(|chosen| self.is_free(chosen, node, &tied, &taken))
             });
             taken.extend(node.iter().flat_map(|node| tied.iter().map(|chosen| moved(chosen, node))));
             placed.extend(tied.into_iter().map(|chosen| (chosen, node)));

@@ -17,10 +17,9 @@ use crate::{
     error::Error,
     lookup,
     state::{Change, State, Volume, VolumeSource},
-    transfers::rules::has_schema_19,
 };
 
-const NO_NODE: &str = "it needs a node that is up and upgraded, suits its service, and has no other data there; \
+const NO_NODE: &str = "it needs a node that is up, suits its service, and has no other data there; \
                        to give it up, pass its whole name to `warren backup enable --exclude`";
 
 impl RestoreRun {
@@ -106,9 +105,8 @@ impl RestoreRun {
         uncovered.extend(omitted);
 
         let gone = gone.into_iter().map(|node| node.id.clone()).collect();
-        let is_resumable = targets.iter().all(|target| has_schema_19(&state, &target.node));
         let record = v1::BackupRestore::default();
-        let mut run = Self { operation, record, force: request.force, is_resumable, targets, mounts, creations, gone };
+        let mut run = Self { operation, record, force: request.force, targets, mounts, creations, gone };
         run.begin_record(&state);
         let restore = Some(run.record.clone());
         Ok((run, v1::RestoreBackupResponse { restore, warnings, uncovered, unsaved_volumes: choice.unsaved_volumes }))

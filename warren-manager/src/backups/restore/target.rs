@@ -46,7 +46,6 @@ impl RestoreTarget {
         backups: &Backups,
         repository: &v1::BackupRepository,
         force: bool,
-        confirms: bool,
     ) -> Result<(), Status> {
         // The node may have had the volume before it was lost, and so writes that no backup has.
         backups.transfers.detach_copy(&self.volume.id, &self.node.id).await?;
@@ -55,7 +54,7 @@ impl RestoreTarget {
             snapshot: copy.snapshot.clone(),
             path: volume_path(&copy.name),
             force,
-            confirms,
+            confirms: true,
             ..Default::default()
         };
         let task = v1::BackupTask { repository: Some(repository.clone()), work: Some(Work::Fetch(fetch)) };

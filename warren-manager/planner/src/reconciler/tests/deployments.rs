@@ -297,17 +297,14 @@ proptest! {
 
 #[test]
 fn a_container_that_becomes_ready_is_not_removed_by_an_earlier_plan() {
-    // Managers of the last release cannot read a removal with a condition.
-    for (schema, serving) in [(SCHEMA, 1), (warren_manager_state::SCHEMA_17, 0)] {
-        let mut rig = Rig::shaped(schema, 1, "", |web| Arc::make_mut(&mut web.spec.container).image = "slow".into());
-        rig.update("next");
-        let overtaken = rig.plan();
+    let mut rig = Rig::shaped(SCHEMA, 1, "", |web| Arc::make_mut(&mut web.spec.container).image = "slow".into());
+    rig.update("next");
+    let overtaken = rig.plan();
 
-        let old = rig.world.live().remove(0);
-        let node = old.node.as_ref().expect("it is assigned");
-        let ready = observe(old.id.as_str(), node.as_str(), ContainerState::Running, rig.world.now);
-        apply(&mut rig.world.state, [ready]);
-        apply(&mut rig.world.state, overtaken);
-        assert_eq!(rig.serving([1]), [serving], "schema {schema}");
-    }
+    let old = rig.world.live().remove(0);
+    let node = old.node.as_ref().expect("it is assigned");
+    let ready = observe(old.id.as_str(), node.as_str(), ContainerState::Running, rig.world.now);
+    apply(&mut rig.world.state, [ready]);
+    apply(&mut rig.world.state, overtaken);
+    assert_eq!(rig.serving([1]), [1]);
 }

@@ -1,6 +1,6 @@
 //! Deployments that succeed without evidence.
 
-use warren_manager_state::{SCHEMA_19, Status};
+use warren_manager_state::Status;
 use warren_proto::v1::{
     DeploymentPhase::Succeeded,
     VerdictOutcome::{Inconclusive, NoWorse, Worse},
@@ -95,6 +95,4 @@ fn there_is_none_with_evidence_or_without_a_rollback() {
         let rig = updated(Rig { verdict, ..Rig::shaped(schema, 1, config, |_| {}) });
         assert!(!rig.deployment().is_on_probation(), "{config} {verdict:?}");
     }
-    let rig = updated(Rig::shaped(SCHEMA_19, 1, r#""onFailure": "FAILURE_ACTION_ROLLBACK""#, |_| {}));
-    assert!(!rig.deployment().is_on_probation(), "a manager of an earlier release could not read it");
 }
