@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt as _};
 
-use crate::{legacy, v1::Cause};
+use crate::v1::Cause;
 
 const DOMAIN: &str = "warren.io";
 /// Key of the number of violations that a status has no room for.
@@ -44,19 +44,19 @@ impl From<Cause> for Details {
 }
 
 impl Details {
-    /// Reads the details of a status. If it has none, its message may still tell the cause.
+    /// Reads the details of a status.
     #[must_use]
     pub fn of(status: &Status) -> Self {
         let cause = |reason: &str| Cause::from_str_name(reason).unwrap_or_default();
         let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
         let fields = status.get_details_bad_request().into_iter().flat_map(|request| request.field_violations);
         let violations = fields.map(|it| Violation {
-            cause: if it.reason.is_empty() { legacy::field_cause(&it.description) } else { cause(&it.reason) },
+            cause: cause(&it.reason),
             field: it.field,
             why: it.description,
         });
         Self {
-            cause: info.as_ref().map_or_else(|| legacy::cause(status), |info| cause(&info.reason)),
+            cause: info.as_ref().map_or(Cause::Unspecified, |info| cause(&info.reason)),
             violations: violations.collect(),
             omitted: info.and_then(|info| info.metadata.get(OMITTED)?.parse().ok()).unwrap_or(0),
         }
@@ -100,10 +100,8 @@ impl Missing {
         if status.code() != Code::NotFound {
             return None;
         }
-        match status.get_details_resource_info() {
-            Some(info) => Some(Self { kind: info.resource_type, name: info.resource_name }),
-            None => legacy::missing(status.message()).map(|(kind, name)| Self { kind: kind.into(), name: name.into() }),
-        }
+        let info = status.get_details_resource_info()?;
+        Some(Self { kind: info.resource_type, name: info.resource_name })
     }
 
     /// Returns the status that reports it.

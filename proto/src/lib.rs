@@ -6,7 +6,6 @@ pub mod details;
 mod exec;
 pub mod fields;
 mod following;
-pub mod legacy;
 mod objects;
 mod overlay;
 pub mod pages;

@@ -7,22 +7,15 @@ use warren_proto::{
 };
 
 #[test]
-fn text_counts_only_without_details() {
+fn causes_are_read_from_details_and_never_from_text() {
     let message = "volume \"db\" is not empty: use --force to replace its content";
-    assert_eq!(Details::of(&Status::failed_precondition(message)).cause, Cause::VolumeOccupied);
-    assert_eq!(Details::of(&Status::internal(message)).cause, Cause::Unspecified);
+    assert_eq!(Details::of(&Status::failed_precondition(message)).cause, Cause::Unspecified);
     let stated = Details::from(Cause::Locked).status(Code::FailedPrecondition, message);
     assert_eq!(Details::of(&stated).cause, Cause::Locked);
 
-    let why = "is not allowed: to allow it, start managers and agents with --allow-privileged".to_owned();
-    let violations = vec![Violation { field: "spec".to_owned(), why, cause: Cause::Unspecified }];
-    let refused = Details { violations, ..Default::default() }.status(Code::InvalidArgument, "invalid");
-    assert_eq!(Details::of(&refused).violations[0].cause, Cause::NotAllowed);
-
     let web = Missing { kind: "service".to_owned(), name: "web".to_owned() };
-    for status in [Status::not_found("there is no service \"web\""), web.status("there is no node \"a\"")] {
-        assert_eq!(Missing::of(&status).as_ref(), Some(&web));
-    }
+    assert_eq!(Missing::of(&Status::not_found("there is no service \"web\"")), None);
+    assert_eq!(Missing::of(&web.status("there is no node \"a\"")), Some(web));
 }
 
 #[test]

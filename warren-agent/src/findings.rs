@@ -66,7 +66,7 @@ impl Recorder {
         let recorder = Arc::clone(self);
         listener.with_document(PATH, move || {
             recorder.read(|window, reading| {
-                let mut summary = Summary::new(reading.workloads(), Duration::ZERO).without_causes();
+                let mut summary = Summary::new(reading.workloads(), Duration::ZERO);
                 summary.add("this node", window.activity(reading, LENGTH, None));
                 let mut report = summary.report();
                 let mut evidence = recorder.evidence(window, reading);

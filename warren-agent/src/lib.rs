@@ -50,8 +50,7 @@ mod stats;
 pub mod tasks;
 pub mod volumes;
 
-pub use warren_agent_host::paths as host;
-use warren_agent_host::{allocator, archive, cgroup, disk};
-pub use warren_agent_network::{self as network, directory};
-pub use warren_agent_probes as probes;
-pub use warren_agent_runtime as runtime;
+use warren_agent_host::{allocator, archive, cgroup, disk, paths as host};
+use warren_agent_network::{self as network, directory};
+use warren_agent_probes as probes;
+use warren_agent_runtime as runtime;

@@ -3,10 +3,17 @@
 mod connection;
 pub(crate) mod login;
 
-use std::{env, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    env,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use clap::Args;
-use tokio::sync::OnceCell;
 use tonic::transport::Channel;
 use warren_pki::{Credentials, Dialer, Identity};
 use warren_proto::v1::{
@@ -58,9 +65,9 @@ pub(crate) struct ClientArguments {
     /// Whether lists include all stacks.
     #[arg(skip)]
     all_stacks: bool,
-    /// Schema of the cluster, once it has been asked for.
+    /// Set once the cluster is known to be recent enough.
     #[arg(skip)]
-    schema: Arc<OnceCell<u32>>,
+    is_checked: Arc<AtomicBool>,
 }
 
 /// Option of the lists of objects that are in stacks.
@@ -71,8 +78,8 @@ pub(crate) struct AllStacks {
     pub(crate) all_stacks: bool,
 }
 
-/// The first schema that has stacks.
-const STACKS_SCHEMA: u32 = 17;
+/// The schema of the latest release. Managers of earlier ones would ignore fields of requests, like the stack.
+const OLDEST_SCHEMA: u32 = 20;
 
 /// Default socket of this machine's manager.
 pub(crate) const SOCKET: &str = "unix:///run/warren/warren.sock";
@@ -148,7 +155,7 @@ impl ClientArguments {
             stack: value_of("--stack", "WARREN_STACK").and_then(|name| name.parse().ok()),
             show_values: false,
             all_stacks: false,
-            schema: Arc::default(),
+            is_checked: Arc::default(),
         }
     }
 
@@ -253,49 +260,50 @@ impl ClientArguments {
         }
     }
 
-    async fn connection(&self) -> Result<Connection, Error> {
+    async fn unchecked_connection(&self) -> Result<Connection, Error> {
         Ok(Connection { channel: self.channel().await?, client: self.clone() })
     }
 
-    /// Returns the newest schema that all managers support.
-    pub(crate) async fn schema(&self) -> Result<u32, Error> {
-        let ask =
-            async || Ok(self.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.get_ref().schema);
-        self.schema.get_or_try_init(ask).await.copied()
-    }
-
-    /// Makes [`Self::schema`] ask again, for a command that outlasts an upgrade.
-    pub(crate) fn forget_schema(&mut self) {
-        self.schema = Arc::default();
-    }
-
-    /// Connects for requests that name a stack. Fails if a manager may ignore that field, and act on `default`.
-    async fn stack_connection(&self) -> Result<Connection, Error> {
-        let stack = self.stack();
-        if !stack.is_default() && self.schema().await? < STACKS_SCHEMA {
-            return Err(Error::Usage(format!("cannot use the stack {stack} until all managers run this version")));
+    /// Connects, unless the cluster is from before the latest release.
+    async fn connection(&self) -> Result<Connection, Error> {
+        let connection = self.unchecked_connection().await?;
+        if !self.is_checked.load(Ordering::Relaxed) {
+            self.check_schema(connection.clone()).await?;
         }
-        self.connection().await
+        Ok(connection)
+    }
+
+    async fn check_schema(&self, connection: Connection) -> Result<(), Error> {
+        let info = ClusterClient::new(connection).get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
+        if info.schema >= OLDEST_SCHEMA {
+            self.is_checked.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        // A manager that is starting or joining may not have applied the log yet.
+        if info.leader_id == 0 || info.cluster_id.is_empty() {
+            return Ok(());
+        }
+        Err(Error::OldCluster { schema: info.schema })
     }
 
     pub(crate) async fn stacks(&self) -> Result<StacksClient<Connection>, Error> {
-        Ok(StacksClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(StacksClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn services(&self) -> Result<ServicesClient<Connection>, Error> {
-        Ok(ServicesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(ServicesClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn deployments(&self) -> Result<DeploymentsClient<Connection>, Error> {
-        Ok(DeploymentsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(DeploymentsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn jobs(&self) -> Result<JobsClient<Connection>, Error> {
-        Ok(JobsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(JobsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn containers(&self) -> Result<ContainersClient<Connection>, Error> {
-        Ok(ContainersClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(ContainersClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn nodes(&self) -> Result<NodesClient<Connection>, Error> {
@@ -335,35 +343,35 @@ impl ClientArguments {
     }
 
     pub(crate) async fn secrets(&self) -> Result<SecretsClient<Connection>, Error> {
-        Ok(SecretsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(SecretsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn logs(&self) -> Result<LogsClient<Connection>, Error> {
-        Ok(LogsClient::new(self.stack_connection().await?))
+        Ok(LogsClient::new(self.connection().await?))
     }
 
     pub(crate) async fn exec(&self) -> Result<ExecClient<Connection>, Error> {
-        Ok(ExecClient::new(self.stack_connection().await?))
+        Ok(ExecClient::new(self.connection().await?))
     }
 
     pub(crate) async fn stats(&self) -> Result<StatsClient<Connection>, Error> {
-        Ok(StatsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(StatsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn volumes(&self) -> Result<VolumesClient<Connection>, Error> {
-        Ok(VolumesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(VolumesClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn transfers(&self) -> Result<VolumeTransfersClient<Connection>, Error> {
-        Ok(VolumeTransfersClient::new(self.stack_connection().await?))
+        Ok(VolumeTransfersClient::new(self.connection().await?))
     }
 
     pub(crate) async fn ingresses(&self) -> Result<IngressesClient<Connection>, Error> {
-        Ok(IngressesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(IngressesClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn certificates(&self) -> Result<CertificatesClient<Connection>, Error> {
-        Ok(CertificatesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(CertificatesClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn lock(&self) -> Result<LockClient<Channel>, Error> {
@@ -372,10 +380,11 @@ impl ClientArguments {
     }
 
     pub(crate) async fn events(&self) -> Result<EventsClient<Connection>, Error> {
-        Ok(EventsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(EventsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
+    /// Works with a cluster of any release, which can thus be checked and backed up before its upgrade.
     pub(crate) async fn cluster(&self) -> Result<ClusterClient<Connection>, Error> {
-        Ok(ClusterClient::new(self.connection().await?))
+        Ok(ClusterClient::new(self.unchecked_connection().await?))
     }
 }

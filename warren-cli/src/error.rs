@@ -61,8 +61,6 @@ pub(crate) enum Error {
         "the connection to the manager was lost before it answered; if this was a change, it may have been made: {why}"
     )]
     Broken { why: String },
-    #[error("{which}: {}", status.message())]
-    Object { which: String, status: Box<Status> },
     #[error("cannot connect to the manager at {manager}: {why}")]
     NotJoined { manager: String, why: String },
     #[error(transparent)]
@@ -109,6 +107,12 @@ pub(crate) enum Error {
     Listen { port: u16, source: std::io::Error },
     #[error("autolock is off: enable it with `warren cluster autolock on`")]
     NotLocked,
+    #[error(
+        "the cluster has schema {schema}, from before 0.3.0: upgrade all its managers, or use the `warren` of their version"
+    )]
+    OldCluster { schema: u32 },
+    #[error("the leader's version does not have this command: upgrade all managers")]
+    OldLeader,
     #[error("the cluster is degraded")]
     Unhealthy,
     #[error("the command cannot be started: {}", failed.message)]
@@ -160,6 +164,7 @@ impl From<Status> for Error {
         // A status that a manager sent has no source; one that was created here for a broken connection has one.
         match std::error::Error::source(&status) {
             Some(cause) => Self::Broken { why: warren_pki::reason(cause) },
+            None if status.code() == Code::Unimplemented => Self::OldLeader,
             None => Self::Refused(Box::new(status)),
         }
     }
@@ -170,13 +175,6 @@ fn joined(errors: &[Error]) -> String {
 }
 
 impl Error {
-    /// Converts the failure of a method that the leader may not know yet. `action` is like "list problems".
-    pub(crate) fn or_too_old(status: Status, action: &str) -> Self {
-        match status.code() {
-            Code::Unimplemented => Self::Usage(format!("cannot {action} until all managers run this version")),
-            _ => status.into(),
-        }
-    }
 
     /// Combines the errors of several operations into one.
     pub(crate) fn all(outcomes: impl IntoIterator<Item = Result<(), Self>>) -> Result<(), Self> {
@@ -221,8 +219,8 @@ impl Error {
             // As after SIGPIPE.
             Self::OutputClosed => 141,
             Self::NoHomeDirectory => 2,
-            Self::BadAddress(_) | Self::Usage(_) | Self::Pki(_) => 2,
-            Self::Refused(status) | Self::Object { status, .. } => match status.code() {
+            Self::BadAddress(_) | Self::Usage(_) | Self::Pki(_) | Self::OldCluster { .. } | Self::OldLeader => 2,
+            Self::Refused(status) => match status.code() {
                 Code::InvalidArgument => 2,
                 Code::NotFound => 3,
                 Code::Unavailable => 4,

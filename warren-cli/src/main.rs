@@ -9,7 +9,6 @@
 //! | [`commands`] | one module per command, with its subcommands |
 //! | [`remote`] | installs Warren on other machines, through SSH |
 //! | [`waiting`] | waits for rollouts, removals and the end of containers |
-//! | [`compat`] | what serves only a leader of an earlier version |
 //! | [`views`] | what several commands fetch and show: containers, logs, resource usage |
 //! | [`exec`] | runs commands in containers, and copies files with them |
 //! | [`content`] | what is read on this machine for the cluster: manifests, files, images |
@@ -25,7 +24,6 @@
 mod browser;
 mod client;
 mod commands;
-mod compat;
 mod content;
 mod error;
 mod exec;
@@ -33,9 +31,6 @@ mod help;
 mod objects;
 mod options;
 mod output;
-#[cfg(feature = "node")]
-#[cfg(test)]
-mod released;
 mod remote;
 mod signals;
 mod views;

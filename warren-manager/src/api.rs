@@ -183,7 +183,7 @@ pub(crate) fn router(
     // The empty service name, which stands for the whole server, is reported as serving from the start.
     drop(health_reporter);
     let applier = Applier::new(context.admission.clone());
-    let services = services::Services(context.clone(), applier.clone());
+    let services = services::Services(context.clone());
     routes
         .add_service(DeploymentsServer::new(deployments::Deployments(context.clone(), services.clone())))
         .add_service(ServicesServer::new(services).max_decoding_message_size(MAX_SECRET_REQUEST))

@@ -124,7 +124,6 @@ impl FindingsCollector {
             let cause = explanations.remove(&causes::qualified_name(service)).map(|explained| explained.cause);
             let confine = |cause| cause::confine(cause, &stack_named(&service.stack), |stack| visible.includes(stack));
             service.cause = cause.and_then(confine);
-            service.findings.retain(|finding| request.all_kinds || finding.kind() <= v1::FindingKind::ClientNotAllowed);
         }
         Ok(report)
     }
@@ -182,7 +181,7 @@ impl FindingsCollector {
             Some(service) => vec![service.qualified_name()],
             None => state.services().map(|service| service.qualified_name()).collect(),
         };
-        let mut summary = Summary::new(names, question.window).without_causes();
+        let mut summary = Summary::new(names, question.window);
         let mut node_signals = Vec::new();
         let is_of_one_node = question.node.is_some();
         while let Some((hostname, answer)) = answers.next().await {
@@ -191,8 +190,7 @@ impl FindingsCollector {
                     match serde_json::from_str(&activity.signals) {
                         Ok(signals) => node_signals.push(signals),
                         Err(_) if is_of_one_node && query.with_signals => {
-                            summary
-                                .add_missing(hostname, "its agent needs an upgrade to report failed and slow requests");
+                            summary.add_missing(hostname, "its report of failed and slow requests cannot be read");
                         }
                         Err(_) => {}
                     }

@@ -47,8 +47,8 @@ pub(crate) fn cargo() -> Command {
 }
 
 /// Variables that control builds and tests. All others that begin with `WARREN_` are settings of the programs.
-const TEST_VARIABLES: [&str; 6] =
-    ["WARREN_BLESS", "WARREN_EBPF_OBJECT", "WARREN_FUZZ_INPUTS", "WARREN_GUIDE", "WARREN_RELEASE", "WARREN_SIM_LOG"];
+const TEST_VARIABLES: [&str; 5] =
+    ["WARREN_BLESS", "WARREN_EBPF_OBJECT", "WARREN_FUZZ_INPUTS", "WARREN_GUIDE", "WARREN_SIM_LOG"];
 
 /// Returns the cargo that builds and runs tests, without the caller's settings for Warren.
 ///

@@ -158,16 +158,3 @@ spec:
     let secret = format!("/proc/{}/root/run/secrets/pw", Inside::all(&world, "web")[0].pid);
     assert_eq!(fs::metadata(secret).expect("mounted").mode() & 0o777, 0o440);
 }
-
-#[test]
-fn a_port_on_loopback_is_refused_until_all_managers_know_it() {
-    let mut world = World::empty("older");
-    let mut manager = world.manager_command();
-    manager.args(["--max-schema", "16"]);
-    world.start_manager_as(manager);
-    let created = world.warren(&["service", "create", "a", "--image", image_name(), "-p", "127.0.0.1:8081:80"]);
-    let applied = save_and_apply(&world, manifest("Service", "a", "image: localhost/a, ports: [127.0.0.1:8081:80]"));
-    for refused in [created, applied] {
-        assert_says(&refused.failed(2), "until all managers run this version");
-    }
-}

@@ -83,7 +83,7 @@ fn waiting_fails_when_containers_exit_early() {
     assert_eq!(Defaults(&world).warren(&["service", "wait", "never"]).code, 4);
     let said = create_and_wait(&world, "late", &["--restart", "never"], "sleep 2; exit 5").failed(1);
     assert!(said.contains("late-1 failed: exited with code 5"), "{said}");
-    let said = create_and_wait(&world, "again", &["--timeout", "15", "--restart-delay-ms", "100"], "sleep 0.5; exit 3")
+    let said = create_and_wait(&world, "again", &["--timeout", "15", "--restart-delay", "100ms"], "sleep 0.5; exit 3")
         .failed(1);
     assert!(said.contains("again-1 failed") && said.contains("exited with code 3"), "{said}");
     let options = ["--timeout", "15", "--limit-memory", "32M"];
@@ -91,7 +91,7 @@ fn waiting_fails_when_containers_exit_early() {
         create_and_wait(&world, "oom", &options, "dd if=/dev/zero of=/dev/null bs=64M count=1; exit 9").failed(1);
     assert!(said.contains("oom-1 failed") && said.contains("out of memory"), "{said}");
     // It does not wait for a restart that does not come: the harness would kill it before this timeout.
-    let given_up = ["--restart-max-attempts", "2", "--restart-delay-ms", "100", "--timeout", "3600"];
+    let given_up = ["--restart-max-attempts", "2", "--restart-delay", "100ms", "--timeout", "3600"];
     let said = create_and_wait(&world, "given-up", &given_up, "exit 6").failed(1);
     assert!(said.contains("given-up-1 failed: exited with code 6"), "{said}");
     // Containers that existed before the command must also run for long enough.
@@ -109,7 +109,7 @@ fn waiting_fails_when_containers_exit_early() {
 fn services_can_be_waited_for_by_name() {
     let world = World::with_warren("wait-name");
     let arguments = ["service", "create", "job", "--image", image_name(), "--restart", "on-failure"];
-    let script = ["--restart-max-attempts", "2", "--restart-delay-ms", "100", "--", "sh", "-c", "sleep 1; exit 7"];
+    let script = ["--restart-max-attempts", "2", "--restart-delay", "100ms", "--", "sh", "-c", "sleep 1; exit 7"];
     let _ = Defaults(&world).warren(&[&arguments[..], &script[..]].concat()).succeeded();
     let said = Defaults(&world).warren(&["service", "wait", "job", "--timeout", "1"]).failed(1);
     assert!(said.contains("service job has not ended after 1 s: job-1 is "), "{said}");

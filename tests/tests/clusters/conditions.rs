@@ -162,7 +162,7 @@ fn failed_starts_are_retried_on_another_node() {
     fs::remove_dir_all(&kept).expect("it is there");
     fs::write(&kept, b"").expect("writable");
     let arguments =
-        ["service", "create", "web", "--image", image_name(), "--replicas", "4", "--restart-delay-ms", "100"];
+        ["service", "create", "web", "--image", image_name(), "--replicas", "4", "--restart-delay", "100ms"];
     let _ = world
         .warren(&[&arguments[..], &["--wait", "--timeout", "90", "--", "sh", "-c", EXIT_ON_SIGTERM]].concat())
         .succeeded();

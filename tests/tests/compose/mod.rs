@@ -281,33 +281,6 @@ fn a_host_without_its_certificate_is_no_success_and_is_not_served_in_plain_text(
 }
 
 #[test]
-fn projects_are_refused_until_all_managers_are_upgraded() {
-    let mut world = World::empty("compose-older");
-    let mut manager = world.manager_command();
-    manager.args(["--max-schema", "16"]);
-    world.start_manager_as(manager);
-    let project = Project::new(&world, "services: {web: {image: $IMAGE}}");
-    for command in ["up", "up --stack default", "down"] {
-        let refused = project.compose(command).failed(2);
-        assert_eq!(refused, "error: cannot run Compose projects until all managers run this version");
-    }
-}
-
-#[test]
-fn projects_are_deployed_as_before_while_a_manager_has_the_last_release() {
-    let mut world = World::empty("compose-17");
-    let mut manager = world.manager_command();
-    manager.args(["--max-schema", "17"]);
-    world.start_manager_as(manager);
-    let project =
-        Project::new(&world, "services: {web: {image: $IMAGE, volumes: [./data:/data], tmpfs: '/run:uid=1'}}");
-    assert!(project.changes("up").contains(&"service web created".to_owned()));
-    for command in ["stop", "start", "restart", "run web", "up --force-recreate"] {
-        assert!(error(project.compose(command), 2).ends_with("until all managers run this version"), "{command}");
-    }
-}
-
-#[test]
 fn an_interrupted_up_leaves_no_copy_of_the_project() {
     let world = only_manager("compose-interrupted");
     // The project is packed before its values are read, and this one is never written.

@@ -150,7 +150,7 @@ fn restart_delays_do_not_depend_on_node_clocks() {
         });
         assert!(health.code == 1 && health.stdout.contains(words), "{}", health.stdout);
         let name = if words == "behind" { "late" } else { "early" };
-        let arguments = ["service", "create", name, "--image", image_name(), "--restart-delay-ms", "1000", "--"];
+        let arguments = ["service", "create", name, "--image", image_name(), "--restart-delay", "1000ms", "--"];
         let _ = world.warren(&[&arguments[..], &["sh", "-c", "exit 3"]].concat()).succeeded();
         let began = Instant::now();
         let restarts =

@@ -260,7 +260,7 @@ fn containers_are_signalled_and_waited_for() {
     let world = World::with_warren("kill");
     let script =
         "trap 'echo hup' HUP; trap 'exit 9' USR1; trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done";
-    world.create("web", 2, &["--restart-delay-ms", "100"], script);
+    world.create("web", 2, &["--restart-delay", "100ms"], script);
     let first = Inside::all(&world, "web").into_iter().map(|container| container.id).collect::<Vec<_>>();
     until("both handle signals", || {
         (world.warren(&["service", "logs", "web"]).stdout.matches("ready").count() == 2).then_some(())

@@ -283,7 +283,7 @@ fn twelve_containers_starting_at_once_are_all_attributed() {
 #[test]
 fn failing_containers_are_retried_with_backoff_until_max_attempts() {
     let world = World::with_warren("backoff");
-    let options = ["--restart-delay-ms", "100", "--restart-max-attempts", "3"];
+    let options = ["--restart-delay", "100ms", "--restart-max-attempts", "3"];
     let mut arguments = vec!["service", "create", "crash", "--image", warren_tests::image_name()];
     arguments.extend(options);
     arguments.extend(["--", "sh", "-c", "exit 3"]);

@@ -33,7 +33,7 @@ fn replaced(world: &World, service: &str, before: &Inside) -> Inside {
 fn a_volume_outlives_containers_until_it_is_deleted() {
     let mut world = World::with_warren("volume");
     create_volume(&world, &["data", "--label", "team=blue"]);
-    let options = ["--mount", "type=volume,source=data,target=/data", "--restart-delay-ms", "10"];
+    let options = ["--mount", "type=volume,source=data,target=/data", "--restart-delay", "10ms"];
     let first = Inside::of(&world, "db", &options);
     assert_eq!(first.shell(&world, "echo kept > /data/file").0, 0);
     let second = replaced(&world, "db", &first);
@@ -80,7 +80,7 @@ fn a_volume_outlives_containers_until_it_is_deleted() {
 fn one_container_at_a_time_has_an_exclusive_volume() {
     let world = World::with_warren("exclusive");
     create_volume(&world, &["own", "--exclusive"]);
-    let options = ["--mount", "type=volume,source=own,target=/data", "--restart-delay-ms", "10"];
+    let options = ["--mount", "type=volume,source=own,target=/data", "--restart-delay", "10ms"];
     let first = Inside::of(&world, "db", &options);
     let other = ["service", "create", "other", "--image", image_name()];
     let _ = world.warren(&[&other[..], &options].concat()).succeeded();
@@ -113,8 +113,8 @@ fn volumes_can_be_bind_mounts_or_tmpfs() {
         "type=volume,source=bound,target=/bound",
         "--mount",
         "type=volume,source=memory,target=/memory",
-        "--restart-delay-ms",
-        "10",
+        "--restart-delay",
+        "10ms",
     ];
     let inside = Inside::of(&world, "both", &options);
     assert_eq!(inside.shell(&world, "cat /bound/file").1, "the node's");

@@ -44,7 +44,7 @@ fn exactly_the_documented_metrics_are_exported() {
     world.create("sleepy", 1, &["--idle-after", "5s", "--init", "--publish", "8080:80"], "exec httpd -f -p 80");
     let huge = ["service", "create", "huge", "--image", image_name(), "--reserve-cpu", "1000"];
     let _ = world.warren(&huge).succeeded();
-    let crash = ["service", "create", "crash", "--image", image_name(), "--restart-delay-ms", "10", "--", "false"];
+    let crash = ["service", "create", "crash", "--image", image_name(), "--restart-delay", "10ms", "--", "false"];
     let _ = world.warren(&crash).succeeded();
     until("one was replaced", || {
         (world.manager_metrics().sum("warren_container_restarts_total", &[]) >= 1.0).then_some(())

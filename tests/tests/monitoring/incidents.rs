@@ -229,26 +229,3 @@ fn an_observer_names_the_replica_that_has_become_slow() {
     until_told(why, &["store/web is slow since ", "because web-8002 takes ", ", usually ", "  pool exhausted"]);
     let _ = docker.run(&["rm", "--force", "web-8001", "web-8002"]).succeeded();
 }
-
-/// `cargo xtask upgrade` runs this with the manager of an earlier release.
-mod upgrade {
-    use warren_tests::of_previous_release;
-
-    use super::*;
-
-    #[test]
-    fn why_shows_log_lines_with_a_released_manager() {
-        const SCHEMA_WITH_CAUSES: u64 = 18;
-        let mut world = World::with_containerd("why-released");
-        world.start_manager_as(of_previous_release(world.manager_command()));
-        world.start_agent(&[]);
-        world.wait_ready();
-        world.create("web", 1, &["--publish=8080:8000"], &server("{ echo pool exhausted >&2; false; }"));
-        let _visitors = visit(8080);
-
-        let info: Value =
-            serde_json::from_str(&world.warren_line("cluster info --format json").succeeded()).expect("JSON");
-        let expected = if info["schema"].as_u64() < Some(SCHEMA_WITH_CAUSES) { "running" } else { "  pool exhausted" };
-        until_told(|| world.warren_line("why web").succeeded(), &[expected]);
-    }
-}

@@ -126,7 +126,7 @@ fn continuous_udp_senders_reach_new_containers() {
     sender.args(["-c", script]);
     let sender = Process::start("sender", &mut sender, world.directory.path());
     std::thread::sleep(Duration::from_secs(1));
-    world.create("udp", 1, &["--publish", "5300:7000/udp", "--restart-delay-ms", "100"], "exec sleep 600");
+    world.create("udp", 1, &["--publish", "5300:7000/udp", "--restart-delay", "100ms"], "exec sleep 600");
     // Receives one datagram in a container's network.
     let receive = "import socket\ns=socket.socket(socket.AF_INET,socket.SOCK_DGRAM)\ns.bind(('',7000))\ns.settimeout(30)\nprint(s.recv(99))";
     let receives = |inside: &Inside| inside.enter(&["python3", "-c", receive]).starts_with("b'");

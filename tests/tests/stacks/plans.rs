@@ -273,29 +273,3 @@ fn a_dry_run_shows_fields_and_effects_but_no_secret(shell: &Shell) {
     }
     assert_eq!(state(), before);
 }
-
-/// `cargo xtask upgrade` runs this with the manager of an earlier release.
-mod upgrade {
-    use warren_tests::{is_first_release, of_previous_release};
-
-    use super::*;
-
-    #[test]
-    fn an_earlier_manager_takes_plain_applies_and_confuses_no_stack_with_default() {
-        let mut shell = Shell(World::empty("earlier"));
-        shell.0.start_manager_as(of_previous_release(shell.0.manager_command()));
-        let route = if is_first_release() { String::new() } else { ingress("shop.example") };
-        let files = route + &application() + &key("one");
-        shell.write("app.yaml", &files);
-        let created = shell.ok("apply -f app.yaml");
-        assert_says(&created, &["config motd created\nsecret key created\nvolume data created\nservice web created\n"]);
-
-        shell.write("app.yaml", &files.replace("slow", "fast"));
-        let _ = shell.warren_line("apply -f app.yaml --dry-run");
-        let _ = shell.warren_line("--stack prod apply -f app.yaml");
-        let _ = shell.warren_line("--stack prod volume create more");
-        assert_eq!(shell.json("service inspect web")["spec"]["container"]["env"]["MODE"], "slow");
-        assert_eq!(shell.column("volume ls", 1), ["NAME", "data"]);
-        assert_says(&shell.ok("apply -f app.yaml"), &["volume data unchanged\nservice web updated\n"]);
-    }
-}

@@ -100,31 +100,3 @@ fn a_rollback_or_a_missed_deadline_fails_the_wait_and_stays_visible() {
         assert!(said.contains(words), "{said}");
     }
 }
-
-/// `cargo xtask upgrade` runs this with the manager of an earlier release.
-mod upgrade {
-    use warren_tests::{is_first_release, of_previous_release};
-
-    use super::*;
-
-    #[test]
-    fn a_released_manager_is_waited_for_and_gets_no_fields_that_it_would_drop() {
-        let mut world = World::with_containerd("update-released");
-        let mut manager = of_previous_release(world.manager_command());
-        if !is_first_release() {
-            manager.args(["--max-schema", "16"]);
-        }
-        world.start_manager_as(manager);
-        world.start_agent(&[]);
-        world.wait_ready();
-        world.create("web", 1, &[], EXIT_ON_SIGTERM);
-        let before = world.tasks();
-        let _ = with_image(&world, "service update web --env V=2 --wait --stable 1").succeeded();
-        assert!(world.tasks().iter().any(|task| !before.contains(task)));
-        for line in ["service update web --max-surge 2", "service create db --image IMAGE --depends-on web"] {
-            let refused = with_image(&world, line);
-            assert!(refused.code != 0 && refused.stderr.contains("until all managers run this version"), "{refused:?}");
-        }
-        says(&world, "service update web --reserve-memory 900G --wait --timeout 1", 1, "web is not ready after");
-    }
-}

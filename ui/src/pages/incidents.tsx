@@ -24,8 +24,6 @@ import { figureColumn, idOf, POLL_MS } from "./lists";
 import { useMarks } from "./marks";
 import { Undo } from "./outage/undo";
 
-const UNSUPPORTED = <Empty title="This cluster does not record incidents">Upgrade its managers.</Empty>;
-
 function lasted({ startedAt, endedAt }: Incident): VNode | string {
   if (!endedAt) return <Status tone="bad">ongoing</Status>;
   return duration(startedAt && seconds(endedAt) - seconds(startedAt));
@@ -60,7 +58,6 @@ const COLUMNS: Column<Incident>[] = [
 
 export function IncidentsPage(): VNode {
   const query = useQuery(api.incidents.listIncidents, {}, POLL_MS);
-  if (query.error?.code === Code.Unimplemented) return <Page title="Incidents">{UNSUPPORTED}</Page>;
   const empty = <Empty title="No incidents" />;
   return (
     <Page title="Incidents" summary="in the last 30 days">
@@ -93,8 +90,8 @@ export function IncidentPage({ id }: { id: string }): VNode {
 }
 
 function whyMissing(code?: Code): VNode | undefined {
-  if (code === Code.NotFound) return <Empty title="There is no such incident">Incidents are kept for 30 days.</Empty>;
-  return code === Code.Unimplemented ? UNSUPPORTED : undefined;
+  if (code !== Code.NotFound) return undefined;
+  return <Empty title="There is no such incident">Incidents are kept for 30 days.</Empty>;
 }
 
 function Details({ incident }: { incident: Incident }): VNode {

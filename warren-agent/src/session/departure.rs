@@ -29,7 +29,6 @@ impl Departure {
         self.has_begun.cancelled().await;
         while let Err(status) = dispatcher.await_moves(v1::AwaitMovesRequest { node_id: node_id.clone() }).await {
             if !RETRIED.contains(&status.code()) {
-                // A leader of an earlier release lacks the call.
                 tracing::info!(why = status.message(), "not waiting for containers to move to other nodes");
                 break;
             }

@@ -2,19 +2,17 @@
 //! error that names its path, so that misspelt keys are not silently ignored.
 
 use clap::Args;
-use tonic::Code;
-use warren_manifest::{Object, changes_in_manifest};
+use warren_manifest::changes_in_manifest;
 use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
-    compat::{new_fields, stepwise},
     content::manifests::{
         Manifests,
         sources::{FileArguments, Purpose},
     },
     error::Error,
-    objects::{request_id, stack},
+    objects::request_id,
     output::plan::PlanArguments,
     waiting::{self, WaitArguments},
 };
@@ -60,28 +58,8 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 }
 
 async fn apply(client: &ClientArguments, manifests: &Manifests, arguments: &Arguments) -> Result<v1::Plan, Error> {
-    for object in manifests.objects() {
-        if let Object::Service(spec) = object {
-            new_fields::check_supported(client, spec).await?;
-        }
-    }
     let (dry_run, prune, prune_volumes) = (arguments.plan.dry_run, arguments.prune, arguments.volumes);
     let request = v1::ApplyRequest { dry_run, prune, prune_volumes, request_id: request_id(), ..manifests.request() };
-    let is_plain = !dry_run
-        && !prune
-        && manifests.stack.is_default()
-        && !manifests.objects().any(|object| matches!(object, Object::External(_)));
-    match client.stacks().await?.apply(request).await {
-        Ok(plan) => Ok(plan.into_inner()),
-        Err(status) if status.code() != Code::Unimplemented => Err(manifests.refused(status)),
-        Err(status) if !is_plain => Err(stack::refused(status)),
-        Err(_) => {
-            let mut done = v1::Plan::default();
-            let outcome = stepwise::apply(client, manifests, &mut done).await;
-            if outcome.is_err() && !done.objects.is_empty() {
-                arguments.plan.show(&done)?;
-            }
-            outcome.map(|()| done)
-        }
-    }
+    let plan = client.stacks().await?.apply(request).await.map_err(|status| manifests.refused(status))?;
+    Ok(plan.into_inner())
 }

@@ -23,7 +23,6 @@ use crate::{
     },
 };
 
-const SCHEMA_19: u32 = 19;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -72,7 +71,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     match command {
         Command::Enable(arguments) => enable::run(*arguments, client).await,
         Command::Disable => {
-            client.backups().await?.disable_backups(v1::DisableBackupsRequest {}).await.map_err(refused)?;
+            client.backups().await?.disable_backups(v1::DisableBackupsRequest {}).await?;
             say!("backups are off; the repository keeps its data");
             Ok(())
         }
@@ -85,7 +84,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Restore(arguments) => restore::run(arguments, client).await,
         Command::Check { percent } => {
             let response = client.backups().await?.check_backups(v1::CheckBackupsRequest { percent }).await;
-            let check = response.map_err(refused)?.into_inner().check.unwrap_or_default();
+            let check = response?.into_inner().check.unwrap_or_default();
             if !check.error.is_empty() {
                 return Err(Error::Backup(format!("the check has failed: {}", check.error)));
             }
@@ -98,20 +97,10 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     }
 }
 
-/// Fails if a manager would ignore an option.
-async fn check_support(client: &ClientArguments, option: &str) -> Result<(), Error> {
-    if client.schema().await? < SCHEMA_19 {
-        return Err(Error::Usage(format!("cannot use {option} until all managers run this version")));
-    }
-    Ok(())
-}
 
 async fn start(client: &ClientArguments, waits: bool, keep_all: bool) -> Result<(), Error> {
-    if keep_all {
-        check_support(client, "--keep-all").await?;
-    }
     let request = v1::StartBackupRequest { stack: given_stack(client), keep_all };
-    let id = client.backups().await?.start_backup(request).await.map_err(refused)?.into_inner().id;
+    let id = client.backups().await?.start_backup(request).await?.into_inner().id;
     let subject =
         client.given_stack().map_or_else(|| format!("backup {id}"), |stack| format!("backup {id} of stack {stack}"));
     if !waits {
@@ -166,7 +155,7 @@ async fn await_end<T>(
 }
 
 async fn fetch(client: &ClientArguments, stack: String) -> Result<v1::ListBackupsResponse, Error> {
-    Ok(client.backups().await?.list_backups(v1::ListBackupsRequest { stack }).await.map_err(refused)?.into_inner())
+    Ok(client.backups().await?.list_backups(v1::ListBackupsRequest { stack }).await?.into_inner())
 }
 
 fn warn_of_uncovered(list: &v1::ListBackupsResponse) {
@@ -181,6 +170,3 @@ fn given_stack(client: &ClientArguments) -> String {
     client.given_stack().map(ToString::to_string).unwrap_or_default()
 }
 
-fn refused(status: Status) -> Error {
-    Error::or_too_old(status, "use scheduled backups")
-}

@@ -10,7 +10,7 @@ use crate::{
     client::ClientArguments,
     content::manifests::sources::{FileArguments, Purpose, common_stack, refusal},
     error::Error,
-    objects::{request_id, stack},
+    objects::request_id,
     output::plan::PlanArguments,
 };
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         request_id: request_id(),
         written_copies: None,
     };
-    let plan = client.stacks().await?.delete_objects(request).await.map_err(stack::refused)?.into_inner();
+    let plan = client.stacks().await?.delete_objects(request).await?.into_inner();
     arguments.plan.show(&plan)?;
     let absent = plan.objects.iter().filter(|object| object.action() == PlanAction::Absent);
     let absent: Vec<_> = absent.map(|object| v1::ObjectName::new(object.kind(), &object.name).to_string()).collect();

@@ -6,7 +6,7 @@ use clap::Args;
 use warren_manifest::{Object, to_yaml};
 use warren_proto::{redaction::HIDDEN, v1};
 
-use crate::{client::ClientArguments, error::Error, objects, options::stack::StackArgument, output};
+use crate::{client::ClientArguments, error::Error, options::stack::StackArgument, output};
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -28,7 +28,7 @@ fn warn_of_earlier_values(object: &Object) {
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
     let client = arguments.stack.select(client);
     let request = v1::ExportStackRequest { stack: client.stack().to_string() };
-    let exported = client.stacks().await?.export_stack(request).await.map_err(objects::stack::refused)?.into_inner();
+    let exported = client.stacks().await?.export_stack(request).await?.into_inner();
     let objects = exported.objects.iter().filter_map(|object| object.spec.as_ref());
     objects.clone().for_each(warn_of_earlier_values);
     // All or nothing: `apply --prune` of a part would remove the rest.

@@ -85,7 +85,7 @@ async fn remove_pushed(client: &ClientArguments, names: Vec<String>) -> Result<(
     let mut outcomes = Vec::new();
     for name in names {
         let removed = api.delete_image(v1::DeleteImageRequest { name: name.clone(), request_id: request_id() }).await;
-        outcomes.push(removed.map(|_| say!("{name} removed")).map_err(image::refused));
+        outcomes.push(removed.map(|_| say!("{name} removed")).map_err(Error::from));
     }
     Error::all(outcomes)
 }

@@ -39,10 +39,9 @@ pub(crate) enum Command {
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     let mut api = client.incidents().await?;
     let stack = client.given_stack().map(ToString::to_string).unwrap_or_default();
-    let failed = |status| Error::or_too_old(status, "list incidents");
     match command {
         Command::Ls(list) => {
-            let listed = api.list_incidents(v1::ListIncidentsRequest { stack }).await.map_err(failed)?;
+            let listed = api.list_incidents(v1::ListIncidentsRequest { stack }).await?;
             let incidents = list.apply(listed.into_inner().incidents)?;
             if !output::print_structured(list.format(), &incidents)? {
                 output::table(
@@ -52,7 +51,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             }
         }
         Command::Inspect { incident, format } => {
-            let found = api.get_incident(v1::GetIncidentRequest { incident, stack }).await.map_err(failed)?;
+            let found = api.get_incident(v1::GetIncidentRequest { incident, stack }).await?;
             let incident = found.into_inner().incident.unwrap_or_default();
             if !output::print_structured(format.format, &incident)? {
                 show(&incident);
@@ -63,7 +62,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             for incident in incidents {
                 let request = v1::DeleteIncidentRequest { incident: incident.clone(), request_id: request_id() };
                 let outcome = api.delete_incident(request).await.map(|_| say!("{incident} removed"));
-                outcomes.push(outcome.map_err(|status| Error::or_too_old(status, "remove incidents")));
+                outcomes.push(outcome.map_err(Error::from));
             }
             return Error::all(outcomes);
         }

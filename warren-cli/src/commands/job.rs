@@ -10,7 +10,7 @@ use warren_proto::v1;
 use crate::{
     client::{AllStacks, ClientArguments},
     error::Error,
-    objects::{container::image_cell, job, request_id, stack::refused},
+    objects::{container::image_cell, job, request_id},
     options::{complete, filter::ListArguments},
     output::{self, Format, FormatArguments, say},
     views::logs::{self, LogArguments},
@@ -94,7 +94,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
 
 async fn start(client: &ClientArguments, job: &str, detach: bool) -> Result<(), Error> {
     let request = v1::StartJobRequest { job: client.qualify(job), request_id: request_id() };
-    let started = client.jobs().await?.start_job(request).await.map_err(refused)?.into_inner();
+    let started = client.jobs().await?.start_job(request).await?.into_inner();
     if detach {
         say!("{}", started.run);
         return Ok(());

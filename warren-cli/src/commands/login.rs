@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     provider: sso::SsoArguments,
 }
 
-/// Reads a token from `WARREN_JOIN_TOKEN`, which scripts for the first release set, or else from standard input.
+/// Reads a token from `WARREN_JOIN_TOKEN`, or else from standard input.
 fn read_token() -> Result<String, Error> {
     if let Some(token) = std::env::var("WARREN_JOIN_TOKEN").ok().filter(|token| !token.is_empty()) {
         return Ok(token);

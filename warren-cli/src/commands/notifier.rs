@@ -18,8 +18,6 @@ use crate::{
 /// Maximum size of a file with a URL, in bytes.
 const MAX_URL_FILE: usize = 16 << 10;
 
-/// First schema with `--no-log-lines`.
-const NO_LOG_LINES_SCHEMA: u32 = 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -92,33 +90,28 @@ enum LowestSeverity {
 
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     let mut api = client.notifiers().await?;
-    let failed = |status| Error::or_too_old(status, "use notifiers");
     match command {
         Command::Create(arguments) => {
-            // An earlier manager would ignore the option, and send the lines.
-            if arguments.no_log_lines && client.schema().await? < NO_LOG_LINES_SCHEMA {
-                return Err(Error::Usage("cannot use --no-log-lines until all managers run this version".to_owned()));
-            }
             let name = arguments.name.clone();
-            api.create_notifier(arguments.request()?).await.map_err(failed)?;
+            api.create_notifier(arguments.request()?).await?;
             say!("{name} created; try it with `warren notifier test {name}`");
         }
         Command::Ls(list) => {
-            let listed = api.list_notifiers(v1::ListNotifiersRequest {}).await.map_err(failed)?;
+            let listed = api.list_notifiers(v1::ListNotifiersRequest {}).await?;
             let notifiers = list.apply(listed.into_inner().notifiers)?;
             if !output::print_structured(list.format(), &notifiers)? {
                 output::table(["NAME", "TYPE", "HOST", "SENDS", "STATUS"], notifiers.into_iter().map(row));
             }
         }
         Command::Test { notifier } => {
-            api.test_notifier(v1::TestNotifierRequest { notifier: notifier.clone() }).await.map_err(failed)?;
+            api.test_notifier(v1::TestNotifierRequest { notifier: notifier.clone() }).await?;
             say!("{notifier} has accepted the test message");
         }
         Command::Rm { notifiers } => {
             let mut outcomes = Vec::new();
             for notifier in notifiers {
                 let request = v1::DeleteNotifierRequest { notifier: notifier.clone(), request_id: request_id() };
-                outcomes.push(api.delete_notifier(request).await.map(|_| say!("{notifier} removed")).map_err(failed));
+                outcomes.push(api.delete_notifier(request).await.map(|_| say!("{notifier} removed")).map_err(Error::from));
             }
             return Error::all(outcomes);
         }

@@ -17,8 +17,6 @@ use crate::{
 };
 use grant::GrantedRole;
 
-/// First schema in which operators have roles, and tokens are revoked with the operator who created them.
-const ROLES_SCHEMA: u32 = 17;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -126,13 +124,6 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Rm { operators } => {
             let mut api = client.operators().await?;
-            let info = client.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
-            if info.schema < ROLES_SCHEMA {
-                eprintln!(
-                    "warning: until all managers are upgraded, the tokens that an operator created stay valid: run \
-                     `warren cluster token rotate`, and remove the operators that they invited"
-                );
-            }
             let mut outcome = Ok(());
             let mut revoked = Vec::<v1::Operator>::new();
             for operator in operators {
@@ -157,29 +148,14 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     Ok(())
 }
 
-/// Fails if a manager may not know roles: it would ignore them, and create a permanent admin.
-async fn check_roles_supported(client: &ClientArguments) -> Result<(), Error> {
-    if client.schema().await? < ROLES_SCHEMA { Err(roles_unsupported()) } else { Ok(()) }
-}
 
-fn roles_unsupported() -> Error {
-    Error::Usage("cannot use roles or expiry until all managers run this version".to_owned())
-}
 
 async fn create(arguments: CreateOperator, client: &ClientArguments) -> Result<(), Error> {
     let CreateOperator { name, role, stacks: TypedStacks(stacks), lifetime, expires_in, reusable, format } = arguments;
-    let is_restricted = role != GrantedRole::Admin || !stacks.is_empty() || expires_in.is_some();
-    if is_restricted {
-        check_roles_supported(client).await?;
-    }
     let (mut api, role) = (client.operators().await?, role.to_proto().into());
     let request =
         v1::CreateOperatorRequest { name, lifetime, role, stacks, expires_in, reusable, request_id: request_id() };
     let made = api.create_operator(request).await?.into_inner();
-    if let Some(admin) = made.operator.as_ref().filter(|operator| is_restricted && operator.role != role) {
-        api.delete_operator(v1::DeleteOperatorRequest { operator: admin.id.clone(), request_id: request_id() }).await?;
-        return Err(roles_unsupported());
-    }
     if !output::print_structured(format.format, &made)? {
         let manager = client.login_address(&made.managers);
         // Other users of a machine can see the arguments of a command, but not its environment.
@@ -193,7 +169,6 @@ async fn update(arguments: UpdateOperator, client: &ClientArguments) -> Result<(
     if role.is_none() && stacks.is_empty() && !all_stacks && expires_in.is_none() {
         return Err(Error::Usage("nothing to change: use --role, --stack, --all-stacks or --expires-in".to_owned()));
     }
-    check_roles_supported(client).await?;
     let role = role.map(GrantedRole::to_proto).unwrap_or_default().into();
     let request =
         v1::UpdateOperatorRequest { operator, role, stacks, all_stacks, expires_in, request_id: request_id() };

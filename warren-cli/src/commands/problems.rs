@@ -12,7 +12,7 @@ use crate::{
 pub(crate) async fn run(list: ListArguments, client: &ClientArguments) -> Result<(), Error> {
     let request = v1::ListProblemsRequest { stack: client.given_stack().map(ToString::to_string).unwrap_or_default() };
     let listed = client.problems().await?.list_problems(request).await;
-    let listed = listed.map_err(|status| Error::or_too_old(status, "list problems"))?.into_inner();
+    let listed = listed?.into_inner();
     if listed.incomplete {
         output::warn("the leader is new, and has not heard from all members yet: problems may be missing");
     }

@@ -13,7 +13,6 @@ use warren_proto::v1::{self, service_spec::Mode};
 
 use crate::{
     client::{AllStacks, ClientArguments, qualified},
-    compat::new_fields,
     error::Error,
     objects::{
         self, deployment,
@@ -301,7 +300,7 @@ fn mount(mount: &v1::Mount) -> String {
 
 async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: WaitArguments) -> Result<(), Error> {
     let known = get(client, &service).await?;
-    let mut spec = known.spec.unwrap_or_default();
+    let mut spec = known.spec.clone().unwrap_or_default();
     if let Some(Mode::Global(_)) = spec.mode {
         return Err(Error::Usage(format!("{} is a global service: it has one container on every node", spec.name)));
     }
@@ -317,14 +316,7 @@ async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: W
         return waiting::ready(client, Vec::from_iter(updated.service), wait).await;
     }
     spec.mode = Some(Mode::Replicated(v1::Replicated { replicas }));
-    let request = v1::UpdateServiceRequest {
-        service: known.id,
-        spec: Some(spec),
-        version: known.version,
-        request_id: request_id(),
-        restart: false,
-        schema: new_fields::SCHEMA,
-    };
+    let request = objects::service::update_request(&known, spec);
     let response = client.services().await?.update_service(request).await?.into_inner();
     output::warn_all(&response.warnings);
     let updated = response.service.unwrap_or_default();
@@ -337,14 +329,8 @@ async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: W
 
 async fn restart(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
     let known = get(client, service).await?;
-    let request = v1::UpdateServiceRequest {
-        service: known.id,
-        spec: known.spec,
-        version: known.version,
-        request_id: request_id(),
-        restart: true,
-        schema: new_fields::SCHEMA,
-    };
+    let spec = known.spec.clone().unwrap_or_default();
+    let request = v1::UpdateServiceRequest { restart: true, ..objects::service::update_request(&known, spec) };
     let updated = client.services().await?.update_service(request).await?.into_inner().service.unwrap_or_default();
     say!("{} restarting", updated.spec.clone().unwrap_or_default().name);
     Ok(updated)

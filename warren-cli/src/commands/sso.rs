@@ -79,7 +79,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Enable(arguments) => enable(*arguments, client).await?,
         Command::Disable { name } => {
             let request = v1::DeleteIdentityProviderRequest { name: name.clone() };
-            client.sign_in().await?.delete_identity_provider(request).await.map_err(session::refused)?;
+            client.sign_in().await?.delete_identity_provider(request).await?;
             say!("provider {} removed, and its sessions ended", printable(&name));
         }
         Command::Inspect { format } => {
@@ -135,7 +135,7 @@ async fn enable(arguments: ProviderArguments, client: &ClientArguments) -> Resul
     let request = v1::PutIdentityProviderRequest { provider: Some(provider), client_secret };
     // Before the change, which may end the caller's own session.
     let settings = session::settings(client).await?;
-    client.sign_in().await?.put_identity_provider(request.clone()).await.map_err(session::refused)?;
+    client.sign_in().await?.put_identity_provider(request.clone()).await?;
     say!("provider {} enabled", printable(&name));
     if settings.providers.iter().any(|known| known.name == name) {
         say!("if its settings have changed, its sessions have ended");

@@ -15,7 +15,7 @@ use crate::{
         follower::{Follower, retry_while_unavailable},
         request_id,
         service::uncounted,
-        stack::{get, list, refused},
+        stack::{get, list},
     },
     options::{complete, filter::ListArguments, stack::StackArgument},
     output::{self, Format, FormatArguments, plan::PlanArguments},
@@ -172,7 +172,7 @@ async fn remove(
 ) -> Result<(), Error> {
     let (stack, dry_run) = (client.stack(), plan.dry_run);
     let request = v1::DeleteStackRequest { stack: stack.to_string(), dry_run, volumes, request_id: request_id() };
-    plan.show(client.stacks().await?.delete_stack(request).await.map_err(refused)?.get_ref())?;
+    plan.show(client.stacks().await?.delete_stack(request).await?.get_ref())?;
     if dry_run || !wait.wait {
         return Ok(());
     }

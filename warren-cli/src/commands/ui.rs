@@ -45,8 +45,6 @@ pub(crate) struct Arguments {
 const DEFAULT_PORT: u16 = 7480;
 /// Long enough to set up an SSH tunnel.
 const LINK_TTL: Duration = Duration::from_mins(10);
-/// The first schema whose managers have the methods that the pages call.
-const UI_SCHEMA: u32 = 17;
 
 fn session_ttl(text: &str) -> Result<Duration, String> {
     let ttl = Duration::try_from(parse::duration(text)?).unwrap_or_default();
@@ -61,12 +59,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if let Some(path) = arguments.assets.as_ref().filter(|path| !path.is_dir()) {
         return Err(Error::Usage(format!("--assets: {} is not a directory", path.display())));
     }
-    let caller = client.operators().await?.get_caller(v1::GetCallerRequest {}).await.map_err(Error::from);
-    // A manager that is starting does not know the schema yet.
-    if !caller.as_ref().is_err_and(Error::is_transient) && client.schema().await? < UI_SCHEMA {
-        return Err(Error::Usage("cannot open the web UI until all managers run this version".to_owned()));
-    }
-    let caller = caller?.into_inner();
+    let caller = client.operators().await?.get_caller(v1::GetCallerRequest {}).await?.into_inner();
 
     let port = arguments.port.unwrap_or(DEFAULT_PORT);
     let options = Options {

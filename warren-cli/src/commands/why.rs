@@ -12,7 +12,7 @@ use futures::{FutureExt as _, future::join_all};
 use serde::Serialize;
 use tonic::{Code, Status};
 use warren_findings::text::Detail;
-use warren_proto::v1::{self, NodeStatus};
+use warren_proto::{details::Missing, v1::{self, NodeStatus}};
 use warren_spec::Stack;
 
 use self::{state::Condition, timeline::Step};
@@ -151,8 +151,8 @@ impl Subject {
         }
         match container::get(client, name.to_owned()).await {
             Err(error) if is_unknown(&error) => {
-                let why = format!("there is no service or container {:?}", client.qualify(name));
-                Err(Status::not_found(why).into())
+                let missing = Missing { kind: "service or container".to_owned(), name: client.qualify(name) };
+                Err(missing.status(&format!("there is no {} {:?}", missing.kind, missing.name)).into())
             }
             found => Ok(Self::Container(Box::new(found?))),
         }
@@ -179,7 +179,7 @@ impl Facts {
         let is_limited = matches!(subject, Subject::Container(_)) || matches!(format, Format::Table);
         let max_pending = is_limited.then_some(PENDING_SHOWN);
         let listed = container::list_some(client, subject.service_id().to_owned(), String::new(), max_pending);
-        let report = report::fetch(client, request);
+        let report = crate::views::stats::findings(client, request);
         let (listed, events, nodes, report) =
             tokio::try_join!(listed, events(client), node::list(client), report.map(Ok))?;
         let report = report.unwrap_or_else(|error| {
@@ -187,7 +187,7 @@ impl Facts {
             if !is_unknown(&error) {
                 output::warn(&format!("findings are missing: {error}"));
             }
-            None
+            v1::GetFindingsResponse::default()
         });
         let (service, container) = match subject {
             Subject::Service(found) => (Some(*found), None),
@@ -196,7 +196,7 @@ impl Facts {
                 (owner, Some(*found))
             }
         };
-        Ok(Self { container, service, listed, events, nodes, report: report.unwrap_or_default() })
+        Ok(Self { container, service, listed, events, nodes, report })
     }
 
     /// Returns the service, if it was asked for rather than one of its containers.

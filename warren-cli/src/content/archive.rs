@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warren_proto::v1::{self, restore_volume_request as restore};
 
-use crate::{client::ClientArguments, error::Error, objects::stack::refused, output::progress::TransferMeter};
+use crate::{client::ClientArguments, error::Error, output::progress::TransferMeter};
 
 /// Most bytes of an archive in one message.
 const CHUNK: usize = 256 << 10;
@@ -28,7 +28,7 @@ pub(crate) async fn restore(
     let mut api = client.transfers().await?;
     let (to, requests) = mpsc::channel(1);
     let response = tokio::select! {
-        response = api.restore_volume(ReceiverStream::new(requests)) => response.map_err(refused)?,
+        response = api.restore_volume(ReceiverStream::new(requests)) => response?,
         Err(source) = upload(start, file, is_complete, to) => return Err(Error::File { path: path.to_owned(), source }),
     };
     Ok(response.into_inner().summary.unwrap_or_default())

@@ -38,13 +38,6 @@ impl Follower {
         self.apply(message?)
     }
 
-    /// Applies the changes that have already arrived.
-    pub(crate) fn catch_up(&mut self) -> Result<(), Error> {
-        while let Some(message) = self.changes.message().now_or_never() {
-            self.apply(message?)?;
-        }
-        Ok(())
-    }
 
     fn apply(&mut self, message: Option<WatchContainersResponse>) -> Result<(), Error> {
         match message.and_then(|message| message.change) {

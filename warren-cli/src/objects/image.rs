@@ -17,19 +17,9 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::PushedImage
     let mut api = client.images().await?;
     all_pages(async |page_token| {
         let request = v1::ListImagesRequest { page_size: 0, page_token };
-        let page = api.list_images(request).await.map_err(refused)?.into_inner();
+        let page = api.list_images(request).await?.into_inner();
         Ok((page.images, page.next_page_token))
     })
     .await
 }
 
-/// Converts the status of a call about images or blobs, which older managers do not know.
-pub(crate) fn refused(status: Status) -> Error {
-    match status.code() {
-        Code::Unimplemented => {
-            Status::unimplemented("the cluster cannot store images and files until all managers run this version")
-                .into()
-        }
-        _ => status.into(),
-    }
-}

@@ -46,6 +46,5 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Ingress>, E
 
 /// Returns when the certificate of a host expires; `None` if it has none.
 pub(crate) fn certificate_expiry(ingress: &v1::Ingress, host: &str) -> Option<pbjson_types::Timestamp> {
-    // Managers of earlier versions report one time for all hosts.
-    ingress.host_certificates_not_after.get(host).copied().or(ingress.certificate_not_after)
+    ingress.host_certificates_not_after.get(host).copied()
 }

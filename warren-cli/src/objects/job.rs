@@ -2,7 +2,7 @@
 
 use warren_proto::v1;
 
-use super::{request_id, stack::refused};
+use super::{request_id};
 use crate::{
     client::{ClientArguments, all_pages, qualified},
     error::Error,
@@ -10,7 +10,7 @@ use crate::{
 
 pub(crate) async fn get(client: &ClientArguments, job: &str) -> Result<v1::Job, Error> {
     let request = v1::GetJobRequest { job: client.qualify(job) };
-    Ok(client.jobs().await?.get_job(request).await.map_err(refused)?.into_inner().job.unwrap_or_default())
+    Ok(client.jobs().await?.get_job(request).await?.into_inner().job.unwrap_or_default())
 }
 
 pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Job>, Error> {
@@ -18,7 +18,7 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Job>, Error
     all_pages(async |page_token| {
         let (stack, all_stacks) = (client.stack().to_proto(), client.all_stacks());
         let request = v1::ListJobsRequest { page_size: 0, page_token, stack, all_stacks };
-        let page = api.list_jobs(request).await.map_err(refused)?.into_inner();
+        let page = api.list_jobs(request).await?.into_inner();
         Ok((page.jobs, page.next_page_token))
     })
     .await
@@ -32,12 +32,12 @@ pub(crate) async fn is_active(client: &ClientArguments, job: &str) -> Result<boo
 /// Stops the run with this number, or all for 0.
 pub(crate) async fn stop(client: &ClientArguments, job: &str, run: u32) -> Result<(), Error> {
     let request = v1::StopJobRequest { job: client.qualify(job), run, request_id: request_id() };
-    client.jobs().await?.stop_job(request).await.map(drop).map_err(refused)
+    client.jobs().await?.stop_job(request).await.map(drop).map_err(Error::from)
 }
 
 pub(crate) async fn delete(client: &ClientArguments, job: &str) -> Result<(), Error> {
     let request = v1::DeleteJobRequest { job: client.qualify(job), request_id: request_id() };
-    client.jobs().await?.delete_job(request).await.map(drop).map_err(refused)
+    client.jobs().await?.delete_job(request).await.map(drop).map_err(Error::from)
 }
 
 /// Returns a job's name, qualified with its stack.

@@ -1,6 +1,6 @@
 //! Services.
 
-use warren_proto::v1;
+use warren_proto::{fields, v1};
 
 use crate::{
     client::{ClientArguments, all_pages, qualified},
@@ -12,11 +12,6 @@ pub(crate) async fn get(client: &ClientArguments, service: &str) -> Result<v1::S
     ask(client, v1::GetServiceRequest { service: client.qualify(service), applied: false }).await
 }
 
-/// Fetches a service. The manager delays its response, by up to 3 s, until all nodes that are not down route traffic to
-/// the service's ready containers.
-pub(crate) async fn get_applied(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
-    ask(client, v1::GetServiceRequest { service: client.qualify(service), applied: true }).await
-}
 
 async fn ask(client: &ClientArguments, request: v1::GetServiceRequest) -> Result<v1::Service, Error> {
     Ok(client.services().await?.get_service(request).await?.into_inner().service.unwrap_or_default())
@@ -63,26 +58,31 @@ pub(crate) fn port(port: &v1::Port) -> String {
     format!("{name}{address}{published}{}/{protocol}{mode}", port.container_port)
 }
 
+/// Returns the request that replaces the spec of a service, unless that has changed since `known` was read.
+pub(crate) fn update_request(known: &v1::Service, spec: v1::ServiceSpec) -> v1::UpdateServiceRequest {
+    // What was read is written back whole, so only a removed field needs its schema stated.
+    let (schema, _) = fields::since(&known.spec.clone().unwrap_or_default());
+    v1::UpdateServiceRequest {
+        service: known.id.clone(),
+        spec: Some(spec),
+        version: known.version,
+        request_id: super::request_id(),
+        restart: false,
+        schema,
+    }
+}
+
 /// Changes a service's spec, unless `change` leaves it as it is. Fails if another client changes it meanwhile.
 pub(crate) async fn edit(
     client: &ClientArguments,
     service: &str,
-    schema: u32,
     change: impl Fn(&mut v1::ServiceSpec),
 ) -> Result<(), Error> {
     let known = get(client, service).await?;
-    let mut spec = known.spec.clone();
-    change(spec.get_or_insert_default());
-    if spec != known.spec {
-        let request = v1::UpdateServiceRequest {
-            service: known.id,
-            spec,
-            version: known.version,
-            request_id: super::request_id(),
-            restart: false,
-            schema,
-        };
-        client.services().await?.update_service(request).await?;
+    let mut spec = known.spec.clone().unwrap_or_default();
+    change(&mut spec);
+    if known.spec.as_ref() != Some(&spec) {
+        client.services().await?.update_service(update_request(&known, spec)).await?;
     }
     Ok(())
 }

@@ -5,29 +5,24 @@ use warren_proto::v1;
 
 use crate::{client::ClientArguments, error::Error};
 
-/// Converts an error of the gRPC service `SignIn`, which managers of earlier versions do not have.
-pub(crate) fn refused(status: Status) -> Error {
-    Error::or_too_old(status, "share the web UI or use single sign-on")
-}
 
 pub(crate) async fn settings(client: &ClientArguments) -> Result<v1::GetSignInSettingsResponse, Error> {
     Ok(client
         .sign_in()
         .await?
         .get_sign_in_settings(v1::GetSignInSettingsRequest {})
-        .await
-        .map_err(refused)?
+        .await?
         .into_inner())
 }
 
 pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Session>, Error> {
-    Ok(client.sign_in().await?.list_sessions(v1::ListSessionsRequest {}).await.map_err(refused)?.into_inner().sessions)
+    Ok(client.sign_in().await?.list_sessions(v1::ListSessionsRequest {}).await?.into_inner().sessions)
 }
 
 pub(crate) async fn end(client: &ClientArguments, ids: Vec<String>) -> Result<(), Error> {
     // The managers take only small requests for this service.
     for some in ids.chunks(500) {
-        client.sign_in().await?.end_sessions(v1::EndSessionsRequest { ids: some.to_vec() }).await.map_err(refused)?;
+        client.sign_in().await?.end_sessions(v1::EndSessionsRequest { ids: some.to_vec() }).await?;
     }
     Ok(())
 }

@@ -8,25 +8,18 @@ use crate::{
     error::Error,
 };
 
-/// Converts an error of the gRPC service `Stacks`, which managers of earlier versions do not have.
-pub(crate) fn refused(status: Status) -> Error {
-    match status.code() {
-        Code::Unimplemented => Error::Usage("the manager is too old for this command; upgrade all managers".to_owned()),
-        _ => status.into(),
-    }
-}
 
 /// Fetches the client's stack.
 pub(crate) async fn get(client: &ClientArguments) -> Result<v1::Stack, Error> {
     let request = v1::GetStackRequest { stack: client.stack().to_string() };
-    Ok(client.stacks().await?.get_stack(request).await.map_err(refused)?.into_inner().stack.unwrap_or_default())
+    Ok(client.stacks().await?.get_stack(request).await?.into_inner().stack.unwrap_or_default())
 }
 
 pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Stack>, Error> {
     let mut api = client.stacks().await?;
     all_pages(async |page_token| {
         let request = v1::ListStacksRequest { page_size: 0, page_token };
-        let page = api.list_stacks(request).await.map_err(refused)?.into_inner();
+        let page = api.list_stacks(request).await?.into_inner();
         Ok((page.stacks, page.next_page_token))
     })
     .await

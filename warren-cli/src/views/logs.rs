@@ -79,7 +79,6 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     let search = arguments.grep.map(|text| v1::LogSearch { text, ignore_case });
     let mut request =
         v1::StreamLogsRequest { follow, tail: tail.flatten(), since, until, search, ..Default::default() };
-    let is_selected = selection(&request);
     match of {
         Of::Container(name) => request.container = client.qualify(&name),
         Of::Service(name) => request.service = client.qualify(&name),
@@ -98,7 +97,6 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     let mut held = Vec::new();
     loop {
         match lines.message().await {
-            Ok(Some(response)) if !response.line.as_ref().is_none_or(&is_selected) => {}
             Ok(Some(response)) if arguments.follow || !of_several => written.write(&response),
             Ok(Some(response)) => held.push(response),
             Ok(None) => break,
@@ -119,17 +117,6 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     failed
 }
 
-/// Returns a test for the lines that a request asks for. Managers and nodes of earlier releases send the others too.
-fn selection(request: &v1::StreamLogsRequest) -> impl Fn(&v1::LogLine) -> bool + use<> {
-    let in_order = |time: pbjson_types::Timestamp| (time.seconds, time.nanos);
-    let until = request.until.map(in_order);
-    // The text was checked as an argument.
-    let search = request.search.as_ref().and_then(|search| Search::new(search).ok());
-    move |line| {
-        let is_in_time = until.is_none() || line.time.map(in_order) < until;
-        is_in_time && search.as_ref().is_none_or(|search| search.matches(&line.text))
-    }
-}
 
 async fn warn_of_silent_nodes(client: &ClientArguments, of: &Of) -> Result<(), Error> {
     let services = match of {

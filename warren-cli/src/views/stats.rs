@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 use warren_manifest::parse;
 use warren_proto::v1;
 
@@ -247,15 +247,12 @@ pub(crate) async fn watch(
     }
 }
 
-/// Fetches findings and rates of services; `None` if the manager is too old to have them.
+/// Fetches findings and rates of services.
 pub(crate) async fn findings(
     client: &ClientArguments,
     request: v1::GetFindingsRequest,
-) -> Result<Option<v1::GetFindingsResponse>, Error> {
-    match client.stats().await?.get_findings(request).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        answer => Ok(Some(answer?.into_inner())),
-    }
+) -> Result<v1::GetFindingsResponse, Error> {
+    Ok(client.stats().await?.get_findings(request).await?.into_inner())
 }
 
 async fn ready_nodes(client: &ClientArguments) -> Result<usize, Error> {

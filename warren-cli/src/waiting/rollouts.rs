@@ -18,7 +18,6 @@ use warren_rollout::{
 use super::display::Display;
 use crate::{
     client::{ClientArguments, Connection},
-    compat::fallback::Fallback,
     error::Error,
     objects::{
         deployment,
@@ -159,12 +158,12 @@ impl Waiter<'_> {
     }
 
     async fn follow(&self, asked: &v1::Service, spec: v1::ServiceSpec) -> Result<v1::Service, Error> {
-        let (mut revision, mut fallback) = (asked.revision, None);
+        let mut revision = asked.revision;
         loop {
-            let rollout = match self.rollout(asked, revision, &mut fallback).await {
+            let rollout = match self.rollout(asked, revision).await {
                 // The connection to the manager was lost: continues with another one.
                 Err(error) if error.is_transient() && !is_over(self.deadline()) => {
-                    (*self.connection.lock().await, fallback) = (None, None);
+                    *self.connection.lock().await = None;
                     self.display.show(&spec.name, "(reconnecting to a manager)".to_owned());
                     tokio::time::sleep(RETRY).await;
                     continue;
@@ -226,23 +225,15 @@ impl Waiter<'_> {
         &self,
         service: &v1::Service,
         revision: u64,
-        fallback: &mut Option<Fallback>,
     ) -> Result<v1::Rollout, Error> {
         let wait = self.interval.min(self.time_left());
-        let fallback = match fallback {
-            Some(fallback) => fallback,
-            None => {
-                let (stable, wait) = (self.stable.map(Into::into), Some(wait.into()));
-                let request = v1::GetRolloutRequest { service: service.id.clone(), revision, stable, wait };
-                match self.connect().await?.get_rollout(request).await {
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        fallback.insert(Fallback::start(self.client, service).await?)
-                    }
-                    response => return Ok(response?.into_inner()),
-                }
-            }
+        let request = v1::GetRolloutRequest {
+            service: service.id.clone(),
+            revision,
+            stable: self.stable.map(Into::into),
+            wait: Some(wait.into()),
         };
-        fallback.rollout(self.client, &service.id, self.stable, wait).await
+        Ok(self.connect().await?.get_rollout(request).await?.into_inner())
     }
 
     async fn connect(&self) -> Result<DeploymentsClient<Connection>, Error> {

@@ -1,11 +1,10 @@
 //! gRPC service `Services`: validates, creates, updates, lists and deletes services.
 
-mod batches;
 mod old_clients;
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, services_server};
 use warren_spec::Stack;
 
@@ -21,12 +20,11 @@ use crate::{
     control::autoscaler::unreachable_target,
     lookup,
     messages::validate,
-    stacks::applier::Applier,
     state::{Change, Expected, Service, State, Transaction},
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Services(pub(super) Context, pub(super) Applier);
+pub(super) struct Services(pub(super) Context);
 
 impl Services {
     async fn write(&self, request_id: String, change: Change, began: Instant) -> Result<(), Error> {
@@ -162,12 +160,6 @@ impl services_server::Services for Services {
         Ok(Response::new(self.update(request.into_inner()).await?))
     }
 
-    async fn apply_services(
-        &self,
-        request: Request<Streaming<v1::ApplyServicesRequest>>,
-    ) -> Result<Response<v1::ApplyServicesResponse>, Status> {
-        Ok(Response::new(batches::apply(&self.1, request.into_inner()).await?))
-    }
 
     async fn rebalance_service(
         &self,
@@ -176,13 +168,6 @@ impl services_server::Services for Services {
         Ok(Response::new(rebalance::run(&self.0, request.into_inner()).await?))
     }
 
-    async fn validate_objects(
-        &self,
-        request: Request<Streaming<v1::ValidateObjectsRequest>>,
-    ) -> Result<Response<v1::ValidateObjectsResponse>, Status> {
-        let invalid = batches::validate(&self.0, request.into_inner()).await?;
-        Ok(Response::new(v1::ValidateObjectsResponse { invalid }))
-    }
 
     async fn delete_service(
         &self,

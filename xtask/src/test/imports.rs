@@ -104,9 +104,7 @@ fn modules_use_only_modules_below_them() {
             let level = level_of.get(&path.join("::")).or(level_of.get(name));
             Some(*level.unwrap_or_else(|| panic!("{name} is not in the list of {}", root.display())))
         };
-        let mut uses = uses(&root);
-        // The CLI's `released` is a test, and may use everything.
-        uses.retain(|module, _| module.split("::").nth(1) != Some("released"));
+        let uses = uses(&root);
         let found = uses.values().flatten().count();
         assert!(found > least, "only {found} imports of {program} are found");
         for (module, used) in &uses {

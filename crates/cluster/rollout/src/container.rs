@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use warren_proto::{legacy, v1};
+use warren_proto::v1;
 
 use crate::{restart::Exit, time::unix};
 
@@ -40,7 +40,7 @@ pub fn runs(container: &v1::Container) -> bool {
 /// Returns whether a container's image is being downloaded or unpacked. Its node ends a download that stalls.
 pub(crate) fn is_downloading(container: &v1::Container) -> bool {
     let status = status(container);
-    status.state() == v1::ContainerState::Preparing && (status.downloading || legacy::is_downloading(&status.message))
+    status.state() == v1::ContainerState::Preparing && status.downloading
 }
 
 /// Returns whether a container runs and is starting, on a node that still tells. That node ends a start that takes too long.

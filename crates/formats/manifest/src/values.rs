@@ -41,7 +41,7 @@ scalar!(pub(crate) struct Duration for pbjson_types::Duration, parse::duration, 
 scalar!(pub(crate) struct Bytes for i64, parse::memory, bytes_of);
 scalar!(
     pub(crate) struct UnsignedBytes for u64,
-    |text| parse::memory(text)?.try_into().map_err(|_| "is less than 0".to_owned()),
+    |text| parse::memory(text).map(i64::unsigned_abs),
     |bytes| bytes_of(bytes.try_into().unwrap_or(i64::MAX))
 );
 

@@ -15,7 +15,6 @@ use warren_proto::v1::{Finding, FindingKind as Kind, Severity};
 
 pub(crate) use self::{
     network::{IsIsolated, connect_fault, dns_fault, peer},
-    threshold::QUIET,
     waiting::{neighbour, resource},
 };
 use crate::tally::Tallies;

@@ -1,10 +1,7 @@
 //! Adds up the windows of nodes, and reports on each service: its findings, and its rates over the window.
 //!
-//! A summary knows nothing of what is usual. So a caller with signals takes it [without causes](Summary::without_causes),
-//! and has a [`Diagnosis`](crate::Diagnosis) complete its report. Nodes that have not answered, or whose windows are short,
-//! are named as gaps.
-
-mod undated;
+//! A summary knows nothing of what is usual. So the caller has a [`Diagnosis`](crate::Diagnosis) add faults and causes
+//! to its report. Nodes that have not answered, or whose windows are short, are named as gaps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +27,6 @@ pub struct Summary {
     window: Duration,
     services: BTreeMap<String, Tallies>,
     gaps: Vec<v1::MeasurementGap>,
-    has_causes: bool,
 }
 
 impl Summary {
@@ -38,14 +34,9 @@ impl Summary {
     #[must_use]
     pub fn new(services: impl IntoIterator<Item = String>, expected: Duration) -> Self {
         let services = services.into_iter().map(|name| (name, Tallies::default())).collect();
-        Self { expected, window: Duration::ZERO, services, gaps: Vec::new(), has_causes: true }
+        Self { expected, window: Duration::ZERO, services, gaps: Vec::new() }
     }
 
-    /// Leaves faults and causes to a diagnosis that knows the past.
-    #[must_use]
-    pub fn without_causes(self) -> Self {
-        Self { has_causes: false, ..self }
-    }
 
     /// Adds the activity of a node.
     pub fn add(&mut self, hostname: &str, activity: v1::Activity) {
@@ -79,14 +70,14 @@ impl Summary {
     /// Returns the findings and rates of each workload, under its whole name.
     #[must_use]
     pub fn report(self) -> v1::GetFindingsResponse {
-        self.into_report(&|_, _| false, false)
+        self.into_report(&|_, _| false)
     }
 
     /// Returns the findings and rates of a cluster's services, by stack and name. `is_isolated` gets the qualified names
     /// of a client and a target, and says whether the isolation of stacks refuses their connections.
     #[must_use]
     pub fn report_by_stack(self, is_isolated: impl Fn(&str, &str) -> bool) -> v1::GetFindingsResponse {
-        let mut report = self.into_report(&is_isolated, true);
+        let mut report = self.into_report(&is_isolated);
         for service in &mut report.services {
             let (stack, name) = Stack::split(&service.name);
             service.stack = stack.to_proto();
@@ -96,8 +87,7 @@ impl Summary {
         report
     }
 
-    fn into_report(mut self, is_isolated: IsIsolated<'_>, has_stacks: bool) -> v1::GetFindingsResponse {
-        let signals = self.has_causes.then(|| undated::signals(&self.services));
+    fn into_report(mut self, is_isolated: IsIsolated<'_>) -> v1::GetFindingsResponse {
         let services = self.services.into_iter().map(|(name, tallies)| v1::ServiceFindings {
             findings: rules::findings(&name, &tallies, is_isolated),
             requests: rates(
@@ -116,10 +106,7 @@ impl Summary {
             name,
             ..Default::default()
         });
-        let mut services = Vec::from_iter(services);
-        if let Some(signals) = signals {
-            undated::complete(&mut services, signals, has_stacks);
-        }
+        let services = Vec::from_iter(services);
         self.gaps.sort_by(|a, b| a.hostname.cmp(&b.hostname));
         v1::GetFindingsResponse { window: Some(self.window.into()), services, gaps: self.gaps, evidence: String::new() }
     }

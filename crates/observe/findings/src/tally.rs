@@ -67,10 +67,6 @@ impl Tallies {
         self.0.entry(topic).or_insert(Tally::EMPTY).add(tally);
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Topic, &Tally)> {
-        self.0.iter()
-    }
-
     pub(crate) fn of(&self, signal: Signal) -> impl Iterator<Item = (&Topic, &Tally)> {
         self.0.iter().filter(move |(topic, _)| topic.signal == signal)
     }

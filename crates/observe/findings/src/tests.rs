@@ -50,7 +50,7 @@ impl Node {
 
     /// Returns what `warren-agent why` reports.
     fn report(&self) -> v1::GetFindingsResponse {
-        let mut summary = Summary::new(self.latest.workloads(), Duration::ZERO).without_causes();
+        let mut summary = Summary::new(self.latest.workloads(), Duration::ZERO);
         summary.add("n1", self.activity());
         let mut report = summary.report();
 
@@ -275,8 +275,8 @@ fn nodes_are_added_up_and_their_gaps_named() {
     summary.add("n1", Node::new(Vec::new()).idle(40).then(vec![responses("200", 300), absent]).activity());
     let report = summary.report();
     let expected = [
-        "web in the last 5m:",
-        "   25 % of requests answered 500",
+        // Requests are judged by the diagnosis.
+        "no findings in the last 5m",
         "measurements are missing:",
         "   n1: runs without the kernel probes",
         "   n2: has only the last 10s",
@@ -301,7 +301,7 @@ fn a_busy_node_has_a_shorter_window_with_exact_counts() {
     assert!(activity.increases.iter().all(|increase| increase.amount * 10.0 == activity.window_seconds));
 }
 
-/// Returns what a manager finds for one service, in a cluster where only `ops/open` allows other stacks.
+/// Returns what a summary finds for one service, in a cluster where only `ops/open` allows other stacks.
 fn findings_in_cluster(service: &str, node: &Node) -> Vec<String> {
     let mut summary = Summary::new([service.to_owned()], Duration::ZERO);
     summary.add("n1", node.window.activity(&node.latest, LENGTH, Some(service)));
@@ -328,7 +328,7 @@ fn refusals_by_isolation_are_told_from_closed_ports() {
     );
     assert_eq!(
         findings_in_cluster("prod/web", &node),
-        ["100 % of connections to db refused", "100 % of connections to ops/open refused"]
+        ["4 of 4 connections to db refused", "3 of 3 connections to ops/open refused"]
     );
     for healthy in ["web", "prod/db", "ops/open"] {
         assert_eq!(findings_in_cluster(healthy, &node), [""; 0]);

@@ -1,7 +1,5 @@
 //! Logging to stderr, one line per event.
 
-mod moved;
-
 use std::io::IsTerminal as _;
 
 use tracing::{Subscriber, level_filters::LevelFilter};
@@ -33,7 +31,7 @@ pub fn init(filter: &str, style: Style, signals: &Signals) {
 }
 
 fn subscriber(filter: &str, style: Style, signals: &Signals) -> impl Subscriber + Send + Sync + use<> {
-    let filter = quiet(&moved::extend(filter));
+    let filter = quiet(filter);
     let layer = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
     let stderr = match style {
         Style::Text => layer.with_target(false).boxed(),

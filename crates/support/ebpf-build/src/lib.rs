@@ -5,7 +5,6 @@
 //! whichever Rust builds the rest of Warren: the release [`RELEASE`] with the sources of its standard library, and a
 //! bpf-linker that uses the LLVM of that release. See ADR 72.
 
-mod deprecated;
 mod strip;
 mod toolchain;
 
@@ -14,8 +13,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-#[expect(deprecated, reason = "released paths")]
-pub use deprecated::{Compiler, linker};
 pub use toolchain::{LINKER_VERSION, RELEASE, Toolchain};
 
 const TARGET: &str = "bpfel-unknown-none";

@@ -63,7 +63,7 @@ impl Agent {
         let hello = v1::Hello {
             node_id: self.id.clone(),
             boot_id: "bench".to_owned(),
-            supports_stacks: self.addresses.is_some(),
+            schema: warren_manager::state::SCHEMA,
             ..Default::default()
         };
         send(&sender, agent_message::Message::Hello(hello)).await?;
@@ -86,6 +86,9 @@ impl Agent {
                         traffic.set_interval(periods.min_telemetry_interval.unwrap_or_default().try_into().ok()?);
                     }
                     match message.message {
+                        Some(manager_message::Message::Network(v1::NetworkUpdate { version, .. })) => {
+                            send(&sender, agent_message::Message::NetworkApplied(v1::NetworkApplied { version })).await?;
+                        }
                         Some(manager_message::Message::Assignments(assigned)) => {
                             if let Some(traffic) = &mut self.traffic {
                                 traffic.assign(&assigned);

@@ -25,7 +25,7 @@ function describe(id: string, users: Ingress[]): TLSCertificate {
     spec: { name: first && secretName(first), hosts: isAutomatic ? hosts : [] },
     validHosts,
     problems: hosts.filter((host) => !validHosts.includes(host)).map((host) => `no certificate for ${host}`),
-    notAfter: earliest ?? users.map(({ certificateNotAfter }) => certificateNotAfter).find(Boolean),
+    notAfter: earliest,
     retryAt: users.map(({ certificateRetryAt }) => certificateRetryAt).find(Boolean),
     usedBy: users.map(nameOf),
   });

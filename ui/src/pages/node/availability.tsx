@@ -1,6 +1,6 @@
 // Drains a node and makes it active again, like `warren node drain` and `uncordon`.
 
-import { Code, ConnectError, type CallOptions } from "@connectrpc/connect";
+import type { CallOptions } from "@connectrpc/connect";
 import type { VNode } from "preact";
 
 import { Availability, type Node } from "#proto/node";
@@ -61,16 +61,11 @@ export function ActivateConfirmation({ node, ...handlers }: NodeDialogProps): VN
 }
 
 async function drainWarnings(node: string, options: CallOptions): Promise<string[]> {
-  try {
-    const { containers } = await api.containers.listUnmovableContainers({ node }, options);
-    return containers.map((container) => {
-      const name = qualified(container.stack, containerName(container));
-      return `The drain stops ${name}, which cannot move: ${container.reason}`;
-    });
-  } catch (cause) {
-    if (ConnectError.from(cause).code !== Code.Unimplemented) throw cause;
-    return ["The leader's version cannot tell whether all containers can move."];
-  }
+  const { containers } = await api.containers.listUnmovableContainers({ node }, options);
+  return containers.map((container) => {
+    const name = qualified(container.stack, containerName(container));
+    return `The drain stops ${name}, which cannot move: ${container.reason}`;
+  });
 }
 
 async function setAvailability(node: Node, availability: Availability, options: CallOptions): Promise<string[]> {

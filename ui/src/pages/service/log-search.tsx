@@ -10,7 +10,7 @@ import { Notice } from "../../components/states";
 import { bytes } from "../../format";
 import { useParameter } from "../../router";
 import { replicaOf } from "./log-buffer";
-import { logFile, MAX_DOWNLOAD, selected, selectionOf, type LogSelection, type LogSource } from "./log-selection";
+import { logFile, MAX_DOWNLOAD, selectionOf, withBreaks, type LogSelection, type LogSource } from "./log-selection";
 
 /** Returns the selection in the page's address. */
 export function useLogSelection(): LogSelection {
@@ -93,7 +93,7 @@ function useDownload(source: LogSource) {
     let size = 0;
     try {
       const stream = api.logs.streamLogs({ ...source, ...selection }, { signal: controller.signal });
-      for await (const response of selected(stream, selection)) {
+      for await (const response of withBreaks(stream)) {
         if (replica !== "" && replicaOf(response) !== replica) continue;
         responses.push(response);
         size += response.line?.text.length ?? 0;

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 
 import { StreamLogsResponseSchema } from "#proto/logs";
-import { logFile, selected, selectionOf } from "./log-selection";
+import { logFile } from "./log-selection";
 
 const line = (text: string, seconds: bigint) =>
   create(StreamLogsResponseSchema, {
@@ -13,14 +13,6 @@ const line = (text: string, seconds: bigint) =>
     hostname: "north",
     line: { text: new TextEncoder().encode(text), time: { seconds } },
   });
-
-test("what an earlier release sends beyond a search is dropped, and text stays text", async () => {
-  const selection = selectionOf({ grep: "größe [a-z.]/\\", since: "", until: "10" });
-  const lines = [line("x \x1b[31mGRÖßE\x1b[0m [A-Z.]/\\", 9n), line("größe [a-z.]/\\", 10n), line("größe a/\\", 9n)];
-  const kept = [];
-  for await (const response of selected(lines, selection)) kept.push(response);
-  assert.deepEqual(kept, [lines[0]]);
-});
 
 test("a download is in order, has no colour codes, and keeps all other bytes", async () => {
   const latin1 = line("\x1b[31mgr?n\x1b[0m größer", 2n);

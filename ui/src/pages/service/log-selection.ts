@@ -42,28 +42,13 @@ export function isNarrowed({ search, since, until }: LogSelection): boolean {
   return [search, since, until].some(Boolean);
 }
 
-/** Passes on the lines of a selection. Managers and nodes of earlier releases send the others too. */
-export async function* selected(
-  responses: AsyncIterable<StreamLogsResponse> | Iterable<StreamLogsResponse>,
-  selection: LogSelection,
-): AsyncGenerator<StreamLogsResponse> {
-  const isSelected = selector(selection);
+/** Passes on lines, with breaks: in a flood the next one is always there, and the page would never get to handle input. */
+export async function* withBreaks(responses: AsyncIterable<StreamLogsResponse>): AsyncGenerator<StreamLogsResponse> {
   let received = 0;
   for await (const response of responses) {
-    if (isSelected(response)) yield response;
-    // In a flood the next line is always there, and the page would never get to handle input.
+    yield response;
     if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
   }
-}
-
-function selector({ search, until }: LogSelection): (response: StreamLogsResponse) => boolean {
-  // With the flag `u`, cases are folded as on the nodes.
-  const pattern =
-    search && new RegExp(search.text.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&"), search.ignoreCase ? "iu" : "u");
-  const decoder = new TextDecoder();
-  const matches = (text: string) => !pattern || pattern.test(text) || pattern.test(withoutEscapes(text));
-  return ({ line }) =>
-    (!until || !line?.time || line.time.seconds < until.seconds) && matches(decoder.decode(line?.text));
 }
 
 /** Returns the parts of a file with these lines, oldest first. Each has its time, its replica and its node. */

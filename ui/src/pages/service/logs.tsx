@@ -13,7 +13,7 @@ import { useParameter } from "../../router";
 import { useBatches } from "./batches";
 import { CAPACITY, LogBuffer, plainText, type Line } from "./log-buffer";
 import { SearchForm, useLogSelection } from "./log-search";
-import { isNarrowed, selected, type LogSelection, type LogSource } from "./log-selection";
+import { isNarrowed, withBreaks, type LogSelection, type LogSource } from "./log-selection";
 import "./logs.css";
 
 /** Number of lines that are drawn, and that each "Show earlier lines" adds. */
@@ -56,7 +56,7 @@ function useLogStream({ source, selection, replicas = 1 }: FollowerProps, buffer
     const range = buffer.resume(isNarrowed(selection) ? CAPACITY : Math.ceil(CAPACITY / Math.max(replicas, 10)));
     const past = follow ? range : { ...range, since: selection.since };
     try {
-      yield* selected(api.logs.streamLogs({ ...source, ...selection, follow, ...past }, options), selection);
+      yield* withBreaks(api.logs.streamLogs({ ...source, ...selection, follow, ...past }, options));
       setEnded(source.container !== undefined && !options.signal?.aborted);
     } finally {
       // Also after an error: while one node is down, the others would search again every second.

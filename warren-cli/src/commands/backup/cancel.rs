@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
 pub(super) async fn run(Arguments { restore, force }: Arguments, client: &ClientArguments) -> Result<(), Error> {
     let request = v1::CancelBackupRequest { stack: given_stack(client), restore, force };
     let response = client.backups().await?.cancel_backup(request).await;
-    let response = response.map_err(|status| Error::or_too_old(status, "cancel backups"))?.into_inner();
+    let response = response?.into_inner();
 
     let kind = if restore { "restore" } else { "backup" };
     if response.ids.is_empty() && response.abandoned.is_empty() {

@@ -3,7 +3,7 @@
 use clap::Args;
 use warren_proto::v1;
 
-use super::{check_support, fetch, list, refused, warn_of_uncovered};
+use super::{fetch, list, warn_of_uncovered};
 use crate::{
     client::ClientArguments,
     content::repository::RepositoryArguments,
@@ -48,16 +48,13 @@ pub(crate) struct Arguments {
 }
 
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
-    if arguments.host_paths == Some(true) {
-        check_support(client, "--host-paths").await?;
-    }
     let known = fetch(client, String::new()).await?;
     let mut settings = known.settings.or(known.former_settings).unwrap_or_default();
     arguments.change(&mut settings, client)?;
     let repository = arguments.repository.read()?;
     let has_credentials = repository.is_some();
     let request = v1::EnableBackupsRequest { repository, settings: Some(settings) };
-    output::warn_all(&client.backups().await?.enable_backups(request).await.map_err(refused)?.into_inner().warnings);
+    output::warn_all(&client.backups().await?.enable_backups(request).await?.into_inner().warnings);
 
     let enabled = fetch(client, String::new()).await?;
     warn_of_uncovered(&enabled);

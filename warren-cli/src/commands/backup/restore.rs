@@ -4,7 +4,7 @@ use clap::Args;
 use warren_proto::v1;
 use warren_spec::Stack;
 
-use super::{await_restore, given_stack, list, refused};
+use super::{await_restore, given_stack, list};
 use crate::{
     client::{ClientArguments, stack_name},
     error::Error,
@@ -55,7 +55,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         force,
         dry_run,
     };
-    let response = client.backups().await?.restore_backup(request).await.map_err(refused)?.into_inner();
+    let response = client.backups().await?.restore_backup(request).await?.into_inner();
     let v1::BackupRestore { id, volumes, mounts, services, .. } = response.restore.unwrap_or_default();
     output::warn_all(&response.warnings);
     output::table(["VOLUME", "NODE", "BACKUP", "TAKEN"], volumes.into_iter().chain(mounts).map(row));

@@ -8,7 +8,7 @@ use warren_compose_file::Project;
 use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, SecretKind, object::Spec};
 use warren_spec::Stack;
 
-use crate::{client::ClientArguments, compat::new_fields, error::Error, objects::secret};
+use crate::{client::ClientArguments, error::Error, objects::secret};
 
 /// Why a service stays that has left the project's files.
 pub(super) const ORPHAN: &str = "it is no longer in the project; use --remove-orphans to remove it";
@@ -21,8 +21,6 @@ pub(super) const RUN_LABEL: &str = "warren.io/compose-run";
 pub(super) struct Deployed {
     pub(super) project: String,
     pub(super) stack: Stack,
-    /// The cluster's schema.
-    pub(super) schema: u32,
     /// The project as its files have it, if the command has read them only to find the stack.
     pub(super) files: Option<Project>,
     pub(super) origin: Option<v1::StackOrigin>,
@@ -42,10 +40,6 @@ pub(super) struct DeployedObject {
 impl Deployed {
     /// Fetches the stack that the user has selected, or else the one named after the project. It need not exist.
     pub(super) async fn fetch(client: &ClientArguments, project: &str) -> Result<Self, Error> {
-        let schema = client.schema().await?;
-        if schema < new_fields::SCHEMA {
-            return Err(Error::Usage("cannot run Compose projects until all managers run this version".to_owned()));
-        }
         let stack = client.given_stack().cloned().unwrap_or_else(|| warren_compose::stack_name(project));
         let client = client.in_stack(stack.clone());
         let exported =
@@ -63,7 +57,7 @@ impl Deployed {
                 objects[at].labels = secret.labels;
             }
         }
-        Ok(Self { project: project.to_owned(), stack, schema, files: None, origin: exported.origin, objects, by_name })
+        Ok(Self { project: project.to_owned(), stack, files: None, origin: exported.origin, objects, by_name })
     }
 
     pub(super) fn owns(&self, object: &DeployedObject) -> bool {

@@ -34,8 +34,6 @@ use crate::{
     waiting::{self, WaitArguments},
 };
 
-/// The first schema in which stacks have a source.
-const SCHEMA: u32 = 20;
 
 /// The most bytes of an error that are stored with a commit.
 const MAX_ERROR: usize = 2000;
@@ -183,7 +181,6 @@ fn failed(source: &v1::StackSource) -> Error {
 impl BranchFollower<'_> {
     async fn round(&mut self) -> Result<Outcome, Error> {
         let _turn = self.checkout.lock().await?;
-        self.client.forget_schema();
         // The sources first: the commit that is fetched afterwards is at least as new.
         let mut stacks = stack::list(&self.client).await?;
         let head = self.fetch(&mut stacks).await?;
@@ -290,9 +287,6 @@ impl BranchFollower<'_> {
         change: &v1::SourceChange,
         course: Course,
     ) -> Result<Outcome, Obstacle> {
-        if self.client.schema().await? < SCHEMA {
-            return Err(Error::Follow("cannot follow a branch until all managers run this version".to_owned()).into());
-        }
         project.select(&[], true).map_err(Error::from)?;
         if project.services().next().is_none() {
             return Err(Error::Usage(format!("project {} has no active service", project.name)).into());

@@ -10,7 +10,6 @@ use super::{
 };
 use crate::{
     client::ClientArguments,
-    compat::docker_defaults,
     content::{
         build::{BuildArguments, ImageBuilder},
         push,
@@ -131,7 +130,7 @@ async fn look_up(
     if container.image_digest == found.digest {
         return Ok("is up to date");
     }
-    service::edit(client, name, docker_defaults::SCHEMA, |spec| {
+    service::edit(client, name, |spec| {
         _ = spec.labels.insert(PULLED_LABEL.to_owned(), found.digest.clone())
     })
     .await?;

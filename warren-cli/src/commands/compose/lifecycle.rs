@@ -11,7 +11,6 @@ use warren_rollout::time::span;
 use super::{deployed::Deployed, facts, project::ProjectArguments};
 use crate::{
     client::ClientArguments,
-    compat::docker_defaults,
     error::Error,
     objects::{container, job, request_id, service},
     output,
@@ -98,7 +97,6 @@ pub(super) async fn restart(
     client: &ClientArguments,
 ) -> Result<(), Error> {
     let (client, deployed) = source.deployed(client).await?;
-    docker_defaults::require(deployed.schema, "`compose restart`")?;
     let selected = deployed.select(&arguments.services)?;
     warn_of_changed_files(&deployed, &selected);
     let mut outcomes = Vec::new();
@@ -153,7 +151,6 @@ pub(super) async fn halt(
     deployed: &Deployed,
     specs: &[&v1::ServiceSpec],
 ) -> Result<(), Error> {
-    docker_defaults::require(deployed.schema, "`compose stop`")?;
     let mut outcomes = Vec::new();
     for layer in layers(deployed, specs).into_iter().rev() {
         outcomes.extend(join_all(layer.into_iter().map(|spec| halt_one(client, spec))).await);
@@ -172,7 +169,7 @@ async fn halt_one(client: &ClientArguments, spec: &v1::ServiceSpec) -> Result<()
         }
         job::stop(client, name, 0).await?;
     } else {
-        service::edit(client, name, docker_defaults::SCHEMA, |spec| spec.stopped = true).await?;
+        service::edit(client, name, |spec| spec.stopped = true).await?;
     }
     containers::stopped(client, name).await?;
     eprintln!("{} {name} stopped", spec.kind().word());
@@ -186,7 +183,6 @@ pub(super) async fn resume(
     deployed: &Deployed,
     specs: &[&v1::ServiceSpec],
 ) -> Result<Vec<v1::Service>, Error> {
-    docker_defaults::require(deployed.schema, "`compose start`")?;
     let mut services = Vec::new();
     // In order, because the manager does not wait for a dependency that is stopped.
     for spec in layers(deployed, specs).into_iter().flatten() {
@@ -210,7 +206,7 @@ async fn start_containers(client: &ClientArguments, spec: &v1::ServiceSpec, only
     let request =
         v1::RestartContainersRequest { service: client.qualify(&spec.name), request_id: request_id(), only_ended };
     client.deployments().await?.restart_containers(request).await?;
-    service::edit(client, &spec.name, docker_defaults::SCHEMA, |spec| spec.stopped = false).await
+    service::edit(client, &spec.name, |spec| spec.stopped = false).await
 }
 
 async fn await_start(client: &ClientArguments, specs: &[&v1::ServiceSpec], done: &str) -> Result<(), Error> {

@@ -17,7 +17,6 @@ use super::{
 };
 use crate::{
     client::ClientArguments,
-    compat::docker_defaults,
     content::{
         build::{BuildArguments, Builds, ImageBuilder},
         files::Packed,
@@ -198,9 +197,6 @@ impl<'a> Pipeline<'a> {
         let mut translation = warren_compose::translate(&self.project, &self.facts);
         if matches!(self.options.pull, Some(PullOverride::Never)) {
             self.forbid_pulls(&mut translation);
-        }
-        if self.deployed.schema < docker_defaults::SCHEMA {
-            docker_defaults::remove(&mut translation.objects);
         }
         translation
     }

@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     client::ClientArguments,
-    compat::docker_defaults,
     content::build::BuildArguments,
     error::Error,
     exec,
@@ -92,7 +91,6 @@ pub(super) async fn run(
     let images = ImageOptions { policy, builder: &arguments.builder, pull: arguments.pull };
     let mut pipeline = Pipeline::start(project, client, images, Scope::default()).await?;
     pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, Effect::KeepsData)?;
-    docker_defaults::require(pipeline.deployed.schema, "`compose run`")?;
     let one_off = prepare(&mut pipeline, arguments).await?;
 
     let client = &pipeline.client;

@@ -15,7 +15,6 @@ use super::{
 };
 use crate::{
     client::ClientArguments,
-    compat::docker_defaults,
     content::build::BuildArguments,
     error::Error,
     objects::{job, request_id},
@@ -161,7 +160,7 @@ impl Arguments {
     }
 
     fn add_facts(&self, pipeline: &mut Pipeline<'_>) -> Result<(), Error> {
-        let Pipeline { project, facts, deployed, .. } = pipeline;
+        let Pipeline { project, facts, .. } = pipeline;
         for (name, replicas) in &self.scale {
             let service = project.declared(name);
             let service = service.ok_or_else(|| Error::Usage(format!("--scale: there is no service {name:?}")))?;
@@ -171,9 +170,6 @@ impl Arguments {
             facts.replicas.insert(name.clone(), *replicas);
         }
         let names = || project.services().map(|(name, _)| name);
-        if self.no_recreate || names().any(|name| self.recreates(name)) {
-            docker_defaults::require(deployed.schema, "--force-recreate, --no-recreate or -V")?;
-        }
         if self.renew_anon_volumes {
             facts.renewed = names().filter(|name| self.is_named(name)).map(str::to_owned).collect();
         }

@@ -2,7 +2,6 @@
 
 use crate::{
     client::{ClientArguments, qualified},
-    compat::ingress_pause,
     error::Error,
     objects::ingress,
     options::flags,
@@ -32,7 +31,6 @@ async fn set(
     ingress: String,
     pause: Option<pbjson_types::Duration>,
 ) -> Result<String, Error> {
-    let is_paused = pause.is_some();
     let mut known = ingress::get(client, ingress).await?;
     let spec = known.spec.get_or_insert_default();
     if spec.tcp.is_some() || spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
@@ -44,6 +42,5 @@ async fn set(
     spec.pause = pause;
     let stored = ingress::store(&mut client.ingresses().await?, known).await.map_err(flags::named)?;
     let spec = stored.spec.unwrap_or_default();
-    ingress_pause::check(&spec, is_paused)?;
     Ok(qualified(&stored.stack, &spec.name))
 }

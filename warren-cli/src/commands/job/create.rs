@@ -1,7 +1,6 @@
 //! `warren job run`: converts flags to a job's spec, which the manager validates.
 
 use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
-use tonic::Code;
 use warren_manifest::parse;
 use warren_proto::v1;
 
@@ -9,7 +8,7 @@ use super::attach;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{job, request_id, stack::refused},
+    objects::{job, request_id},
     options::{flags, spec::ContainerOptions},
     output::{self, say},
 };
@@ -117,11 +116,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         request_id: request_id(),
         stack: client.stack().to_proto(),
     };
-    let created = match client.jobs().await?.create_job(request).await {
-        Ok(created) => created.into_inner(),
-        Err(status) if status.code() == Code::Unimplemented => return Err(refused(status)),
-        Err(status) => return Err(flags::named(status)),
-    };
+    let created = client.jobs().await?.create_job(request).await.map_err(flags::named)?.into_inner();
     output::warn_all(&created.warnings);
     let job = created.job.unwrap_or_default();
     if detaches {

@@ -78,7 +78,7 @@ pub(super) async fn login(
     let (address, mut manager) = managers.connect().await?;
     let own = Request::new()?;
     let request = v1::CompleteSignInRequest { certificate_request: own.pem().to_owned(), proof: Some(proof) };
-    let opened = manager.complete_sign_in(request).await.map_err(session::refused)?.into_inner();
+    let opened = manager.complete_sign_in(request).await?.into_inner();
     login::store(directory, &own, &opened.certificate, &opened.authorities, opened.managers, address)?;
 
     let session = opened.session.unwrap_or_default();
@@ -129,7 +129,7 @@ async fn authorize(arguments: &SsoArguments, managers: &Managers) -> Result<v1::
     let listener = listener.map_err(|source| Error::Listen { port: arguments.port, source })?;
     let redirect_uri = format!("http://{}/signed-in", listener.local_addr()?);
     let request = v1::BeginSignInRequest { redirect_uri: redirect_uri.clone() };
-    let begun = managers.connect().await?.1.begin_sign_in(request).await.map_err(session::refused)?.into_inner();
+    let begun = managers.connect().await?.1.begin_sign_in(request).await?.into_inner();
 
     eprintln!("To sign in, open this link in a browser on this machine:\n{}", printable(&begun.url));
     if !arguments.no_browser {

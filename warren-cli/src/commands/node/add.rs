@@ -14,8 +14,6 @@ use crate::{
     remote::{Machine, PackageArguments, checks::Expectations, readiness},
 };
 
-/// The first schema whose managers say which networks the cluster has, and which nodes a node reaches.
-const SCHEMA: u32 = 20;
 
 /// The token is used at once.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(120);
@@ -47,9 +45,6 @@ enum MachineRole {
 
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
     let info = cluster_info(client).await?;
-    if info.schema < SCHEMA {
-        return Err(Error::Usage("cannot add a node until all managers run this version".to_owned()));
-    }
     // Only permanent admins may, so others are refused before a machine is changed.
     client.cluster().await?.list_join_tokens(v1::ListJoinTokensRequest::default()).await?;
     if client.operators().await?.get_caller(v1::GetCallerRequest {}).await?.get_ref().expires_at.is_some() {

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use tonic::Code;
 use warren_manifest::parse;
 use warren_proto::v1;
 
@@ -39,13 +38,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let Arguments { node, wait, timeout, dry_run } = arguments;
     let client = &client.cluster_wide();
     let request = v1::ListUnmovableContainersRequest { node: node.clone() };
-    let unmovable = match client.containers().await?.list_unmovable_containers(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            output::warn("the leader's version cannot tell whether all containers can move");
-            Vec::new()
-        }
-        response => response?.into_inner().containers,
-    };
+    let unmovable = client.containers().await?.list_unmovable_containers(request).await?.into_inner().containers;
     for v1::UnmovableContainer { stack, service_name, slot, reason, .. } in &unmovable {
         let name = qualified(stack, &container::name_of(service_name, *slot));
         output::warn(&format!("the drain stops {name}, which cannot move: {reason}"));

@@ -5,7 +5,6 @@ use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
-    compat::new_fields,
     error::Error,
     objects::request_id,
     options::{flags, spec::ServiceOptions},
@@ -54,7 +53,6 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let container = v1::ContainerSpec { image: arguments.image, ..Default::default() };
     let mut spec = v1::ServiceSpec { name: arguments.name, container: Some(container), ..Default::default() };
     arguments.options.apply(&mut spec);
-    new_fields::check_supported(client, &spec).await?;
     let request =
         v1::CreateServiceRequest { spec: Some(spec), request_id: request_id(), stack: client.stack().to_proto() };
     let created = client.services().await?.create_service(request).await.map_err(flags::named)?.into_inner();

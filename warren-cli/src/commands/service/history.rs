@@ -7,7 +7,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{container::image_cell, deployment, request_id, stack::refused},
+    objects::{container::image_cell, deployment, request_id},
     options::{complete, filter::ListArguments},
     output::{self, plan, printable, say},
     waiting::{self, WaitArguments},
@@ -45,7 +45,7 @@ pub(super) async fn run(command: Command, client: &ClientArguments) -> Result<()
 
 async fn history(client: &ClientArguments, service: &str, wanted: &ListArguments) -> Result<(), Error> {
     let request = v1::ListServiceRevisionsRequest { service: client.qualify(service) };
-    let listed = client.deployments().await?.list_service_revisions(request).await.map_err(refused)?;
+    let listed = client.deployments().await?.list_service_revisions(request).await?;
     let mut revisions = wanted.apply(listed.into_inner().revisions)?;
     for revision in &mut revisions {
         let object = Object::Service(revision.spec.clone().unwrap_or_default());
@@ -74,7 +74,7 @@ async fn roll_back(client: &ClientArguments, service: &str, to: Option<u64>, wai
         revision: to.unwrap_or(0),
         request_id: request_id(),
     };
-    let response = client.deployments().await?.rollback_service(request).await.map_err(refused)?.into_inner();
+    let response = client.deployments().await?.rollback_service(request).await?.into_inner();
     let service = response.service.unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
     let outcome = if response.revision == service.revision { "is already at" } else { "rolled back to" };

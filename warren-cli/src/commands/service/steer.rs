@@ -1,7 +1,6 @@
 //! `warren service promote`, `pause`, `resume` and `abort`: steers a service's active deployment.
 
 use clap::Subcommand;
-use tonic::{Code, Status};
 use warren_proto::v1::{self, DeploymentAction};
 
 use crate::{
@@ -65,12 +64,7 @@ pub(super) async fn run(command: Command, client: &ClientArguments) -> Result<()
         action: action.into(),
         request_id: request_id(),
     };
-    let response = client.deployments().await?.steer_deployment(request).await.map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            Status::unimplemented(format!("a deployment cannot be {done} until all managers run this version"))
-        }
-        _ => status,
-    });
+    let response = client.deployments().await?.steer_deployment(request).await;
     let v1::SteerDeploymentResponse { service, unconfirmed_nodes } = response?.into_inner();
     let service = service.unwrap_or_default();
     say!("deployment of {} {done}", service.spec.clone().unwrap_or_default().name);

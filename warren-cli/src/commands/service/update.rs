@@ -3,13 +3,12 @@
 use clap::{Arg, Args};
 use tonic::Code;
 use warren_manifest::{Object, changes_in_manifest, named_changes};
-use warren_proto::{fields, v1};
+use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
-    compat::new_fields,
     error::Error,
-    objects::{request_id, service},
+    objects::service,
     options::{
         complete, flags,
         spec::{Removals, ServiceOptions, port_key},
@@ -81,22 +80,12 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 async fn update(client: &ClientArguments, known: &v1::Service, arguments: &Arguments) -> Result<v1::Service, Error> {
     let before = known.spec.clone().unwrap_or_default();
     let spec = changed(&before, arguments)?;
-    new_fields::check_supported(client, &spec).await?;
     // The manager keeps the digest of an unchanged tag, except in a restart.
     let restart = arguments.image.as_ref() == before.container.as_ref().map(|container| &container.image);
     if spec == before && !restart {
         return Ok(known.clone());
     }
-    let (service, version) = (known.id.clone(), known.version);
-    let request = v1::UpdateServiceRequest {
-        service,
-        spec: Some(spec),
-        version,
-        request_id: request_id(),
-        restart,
-        // What was read is written back whole, so only a removed field needs its schema stated.
-        schema: fields::since(&before).0.max(new_fields::SCHEMA),
-    };
+    let request = v1::UpdateServiceRequest { restart, ..service::update_request(known, spec) };
     let response = client.services().await?.update_service(request).await.map_err(flags::named)?;
     warn_all(&response.get_ref().warnings);
     Ok(response.into_inner().service.unwrap_or_default())

@@ -6,7 +6,7 @@ use warren_proto::v1::{self, ObjectKind, PlanAction};
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{request_id, stack::refused},
+    objects::{request_id},
     options::filter::ListArguments,
     output::{
         self,
@@ -17,7 +17,7 @@ use crate::{
 
 pub(super) async fn list(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Error> {
     let request = v1::ListStackRevisionsRequest { stack: client.stack().to_string() };
-    let listed = client.stacks().await?.list_stack_revisions(request).await.map_err(refused)?;
+    let listed = client.stacks().await?.list_stack_revisions(request).await?;
     let mut revisions = wanted.apply(listed.into_inner().revisions)?;
     revisions.iter_mut().flat_map(|revision| &mut revision.changes).for_each(use_manifest_paths);
     if output::print_structured(wanted.format(), &revisions)? {
@@ -53,7 +53,7 @@ pub(super) async fn roll_back(
         dry_run,
         request_id: request_id(),
     };
-    let response = client.stacks().await?.rollback_stack(request).await.map_err(refused)?.into_inner();
+    let response = client.stacks().await?.rollback_stack(request).await?.into_inner();
     let mut plan = response.plan.unwrap_or_default();
     plan.objects.iter_mut().for_each(use_manifest_paths);
     options.show(&plan)?;

@@ -8,8 +8,6 @@ use warren_telemetry::Series;
 
 use super::WINDOW;
 
-/// All failed queries, including misses of the search list. Agents of earlier releases send no other count.
-const FAILED_QUERIES: &str = "warren_dns_failures_total";
 
 /// Measurements of a node's probes.
 #[derive(Debug, Default)]
@@ -64,11 +62,9 @@ impl NodeWindow {
 fn signals(reading: &[v1::Series]) -> impl Iterator<Item = (Signal, Series)> {
     let is_from = |series: &v1::Series, source: &str| series.labels.get("source").is_some_and(|own| own == source);
     let has_kernel_times = reading.iter().any(|series| is_from(series, "kernel"));
-    let has_lookups = reading.iter().any(|series| topic::signal(&series.metric) == Some(Signal::LookupFailures));
     // With kernel timings, the agent's timings of the same events are ignored.
     reading.iter().filter(move |series| !has_kernel_times || !is_from(series, "runtime")).filter_map(move |series| {
-        let stands_in = series.metric == FAILED_QUERIES && !has_lookups;
-        let signal = if stands_in { Signal::LookupFailures } else { topic::signal(&series.metric)? };
+        let signal = topic::signal(&series.metric)?;
         let mut series = series.clone();
         series.labels.remove("node");
         Some((signal, Series::from_proto(series)?))

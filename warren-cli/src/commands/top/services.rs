@@ -18,7 +18,7 @@ use crate::{
 /// Number of services on a live screen, which must leave room for the containers.
 const SHOWN_LIVE: usize = 10;
 
-/// Fetches and renders the table. It is empty without traffic, and if the manager is too old to have rates.
+/// Fetches and renders the table. It is empty without traffic.
 pub(super) async fn lines(client: &ClientArguments, watch: &WatchArguments) -> Vec<String> {
     let request = v1::GetFindingsRequest {
         service: client.qualify(watch.service.as_deref().unwrap_or_default()),
@@ -30,7 +30,7 @@ pub(super) async fn lines(client: &ClientArguments, watch: &WatchArguments) -> V
         ..Default::default()
     };
     let lines = match stats::findings(client, request).await {
-        Ok(report) => table(report.unwrap_or_default(), watch),
+        Ok(report) => table(report, watch),
         Err(error) => vec![format!("the rates of services are missing: {error}")],
     };
     lines.iter().map(|line| output::printable(line).into_owned()).collect()

@@ -51,7 +51,7 @@ pub(super) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Disable => disable(client).await,
         Command::Link => {
             let link = client.sign_in().await?.create_ui_link(v1::CreateUiLinkRequest {}).await;
-            say!("{}", link.map_err(session::refused)?.into_inner().url);
+            say!("{}", link?.into_inner().url);
             Ok(())
         }
     }
@@ -63,7 +63,6 @@ fn own_stack(client: &ClientArguments) -> Result<ClientArguments, Error> {
 
 async fn enable(arguments: SharingArguments, client: &ClientArguments) -> Result<(), Error> {
     let SharingArguments { host, cert, key, allow } = arguments;
-    // Also fails with earlier managers, which would ignore what makes the ingress the UI's.
     let settings = session::settings(client).await?;
 
     let mut known = ingress::list(&own_stack(client)?).await?.into_iter().filter_map(|ingress| ingress.spec);

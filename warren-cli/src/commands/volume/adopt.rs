@@ -6,7 +6,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{request_id, stack::refused},
+    objects::{request_id},
     options::complete,
     output::{self, say},
 };
@@ -31,7 +31,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         node: arguments.node.unwrap_or_default(),
         request_id: request_id(),
     };
-    let response = client.volumes().await?.adopt_volume(request).await.map_err(refused)?.into_inner();
+    let response = client.volumes().await?.adopt_volume(request).await?.into_inner();
     say!("{} adopted", arguments.volume);
     if !response.set_aside.is_empty() {
         say!("what it held before is now in volume {}", response.set_aside);

@@ -10,7 +10,7 @@ use crate::{
     client::ClientArguments,
     content::archive,
     error::Error,
-    objects::{request_id, stack::refused},
+    objects::{request_id},
     output::{self, progress::TransferMeter, say, size::bytes, terminal},
     signals::interruption,
 };
@@ -23,7 +23,7 @@ pub(super) async fn back_up(client: &ClientArguments, volume: &str, path: &Path)
     let is_file = matches!(destination, BackupDestination::File { .. });
     let download = async {
         let request = v1::BackupVolumeRequest { volume: client.qualify(volume) };
-        let mut responses = client.transfers().await?.backup_volume(request).await.map_err(refused)?.into_inner();
+        let mut responses = client.transfers().await?.backup_volume(request).await?.into_inner();
         let (mut meter, mut received) = (TransferMeter::new(None), 0);
         loop {
             match responses.message().await?.ok_or(Error::NoAnswer)?.message {
@@ -70,7 +70,7 @@ pub(super) async fn restore(client: &ClientArguments, start: v1::RestoreVolumeSt
 
 pub(super) async fn relocate(client: &ClientArguments, volume: &str, node: &str, force: bool) -> Result<(), Error> {
     let request = v1::MoveVolumeRequest { volume: client.qualify(volume), node: node.to_owned(), force };
-    let mut responses = client.transfers().await?.move_volume(request).await.map_err(refused)?.into_inner();
+    let mut responses = client.transfers().await?.move_volume(request).await?.into_inner();
     let mut meter = TransferMeter::new(None);
     let summary = loop {
         match responses.message().await?.ok_or(Error::NoAnswer)?.message {

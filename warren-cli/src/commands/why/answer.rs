@@ -56,7 +56,6 @@ pub(super) fn paragraphs(
 
 /// Whether there is something to say that the timelines of ready containers would distract from.
 pub(super) fn has_trouble(report: &v1::GetFindingsResponse, conditions: impl IntoIterator<Item = Condition>) -> bool {
-    // Managers of earlier releases send no severity, which sorts below all others.
     let is_serious = |finding: &v1::Finding| finding.over_for.is_none() && finding.severity() >= Severity::Warning;
     report::has_cause(report)
         || conditions.into_iter().any(|condition| condition == Condition::Troubled)

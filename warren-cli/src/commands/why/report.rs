@@ -1,28 +1,15 @@
 //! Prints findings and their causes.
 
-use tonic::Status;
 use warren_findings::text::{self, Detail};
 use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
-    compat,
     error::Error,
     output::{self, Format, say},
     views::{routes, stats},
 };
 
-pub(super) async fn fetch(
-    client: &ClientArguments,
-    request: v1::GetFindingsRequest,
-) -> Result<Option<v1::GetFindingsResponse>, Error> {
-    let with_log_lines = request.with_log_lines;
-    let mut report = stats::findings(client, request).await?;
-    if let Some(report) = report.as_mut().filter(|_| with_log_lines) {
-        compat::log_lines::add(client, report).await;
-    }
-    Ok(report)
-}
 
 pub(super) async fn show(
     client: &ClientArguments,
@@ -31,8 +18,7 @@ pub(super) async fn show(
     detail: Detail,
 ) -> Result<(), Error> {
     let with_evidence = request.with_evidence;
-    let report = fetch(client, request).await?.filter(|report| !with_evidence || !report.evidence.is_empty());
-    let report = report.ok_or_else(|| Status::unimplemented("the manager has no findings: upgrade it"))?;
+    let report = stats::findings(client, request).await?;
     if with_evidence {
         output::document(&report.evidence);
     } else if !output::print_structured(format, &report)? {

@@ -18,7 +18,6 @@ use super::{blob::Blob, retry::Retries};
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::image::refused,
     output::{
         printable,
         progress::{self, TransferMeter},
@@ -75,7 +74,7 @@ pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob])
 /// Returns the digests of the missing blobs, each with the offset from which it must be sent.
 async fn check(api: &mut BlobsClient<Channel>, blobs: &[Blob]) -> Result<HashMap<String, u64>, Error> {
     let digests = blobs.iter().map(|blob| blob.digest.clone()).collect();
-    let checked = api.check_blobs(v1::CheckBlobsRequest { digests }).await.map_err(refused)?.into_inner();
+    let checked = api.check_blobs(v1::CheckBlobsRequest { digests }).await?.into_inner();
     Ok(checked.missing.into_iter().map(|blob| (blob.digest, blob.offset)).collect())
 }
 

@@ -73,9 +73,6 @@ pub(crate) struct ServiceOptions {
     /// Backoff before the first restart, like 5s; doubles with each consecutive failure [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Process")]
     restart_delay: Option<pbjson_types::Duration>,
-    /// Backoff before the first restart, in milliseconds.
-    #[arg(long, hide = true, conflicts_with = "restart_delay", help_heading = "Process")]
-    restart_delay_ms: Option<u64>,
     /// Consecutive failures after which restarts stop; 0 is unlimited. After 30 s of running, the count starts again.
     #[arg(long, value_name = "N", help_heading = "Process")]
     restart_max_attempts: Option<u32>,
@@ -159,10 +156,9 @@ impl ServiceOptions {
 
         let restart = spec.restart.get_or_insert_default();
         let (condition, attempts) = self.restart.unzip();
-        let of_ms = |ms| std::time::Duration::from_millis(ms).into();
         set(&mut restart.condition, condition);
         set(&mut restart.max_attempts, self.restart_max_attempts.max(attempts.filter(|attempts| *attempts > 0)));
-        set(&mut restart.delay, self.restart_delay.or(self.restart_delay_ms.map(of_ms)));
+        set(&mut restart.delay, self.restart_delay);
 
         let container = spec.container.get_or_insert_default();
         set(&mut container.readiness, self.readiness);

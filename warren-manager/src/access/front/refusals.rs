@@ -54,7 +54,6 @@ fn action(path: &str) -> Option<&'static str> {
         ("Notifiers", _) => "list or manage notifiers",
         ("Operators", _) => "list or manage operators",
         ("Secrets", _) => "create, change or remove secrets and configs",
-        ("Services", "ApplyServices" | "ValidateObjects") => "apply manifests with an earlier version of `warren`",
         ("Services", _) | ("Deployments", "UpdateServiceImage") => "create, change or remove services",
         ("SignIn", _) => "manage sessions, the shared web UI or single sign-on",
         ("Stacks", "Apply") => "apply changes, even in a dry run",

@@ -120,9 +120,9 @@ fn a_container_that_stays_unhealthy_fails_the_rollout_unless_a_rollback_follows(
 
 #[test]
 fn a_download_is_progress_but_a_silent_registry_is_not() {
-    for (message, stalled) in [("pulling the image: 1.0 of 900.0 MB", 0), ("pulling the image", 99)] {
+    for (downloading, stalled) in [(true, 0), (false, 99)] {
         let mut container = since(1, 1, ContainerState::Preparing);
-        container.status.get_or_insert_default().message = message.to_owned();
+        container.status.get_or_insert_default().downloading = downloading;
         assert_eq!(span(judge(web(None), [&container], None, NOW).rollout.stalled_for).as_secs(), stalled);
 
         let of_job = |attempt: &v1::Container| span(judge_run(web(None), None, Some(attempt), NOW).rollout.stalled_for);

@@ -213,19 +213,6 @@ fn the_pages_of_the_morning_are_not_compared_with_the_probes_of_the_night() {
     assert_eq!(night.run(40, &DB_IS_SLOW).why(), "");
 }
 
-#[test]
-fn a_summary_alone_has_causes_without_an_onset() {
-    let causes = |series| {
-        let mut summary = Summary::new(["web".to_owned()], Duration::ZERO);
-        summary.add("n1", Node::new(Vec::new()).then(series).activity());
-        text::causes(&summary.report())
-    };
-    let expected = "web fails 100 % of its requests at present because 100 % of web's connections to redis are refused";
-    assert_eq!(causes(vec![responses("500", 9), connects("refused", 9)]), [expected]);
-    let slow = |count| vec![responses("200", count), durations("ingress_upstream", &[], &[(count, 2500)])];
-    assert_eq!(causes(slow(9)), ["web is slow at present (2.5 s)"]);
-    assert_eq!(causes(slow(1)), [""; 0]);
-}
 
 #[test]
 fn a_steady_share_of_failures_has_one_figure_and_one_severity() {
