@@ -50,11 +50,7 @@ impl Details {
         let cause = |reason: &str| Cause::from_str_name(reason).unwrap_or_default();
         let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
         let fields = status.get_details_bad_request().into_iter().flat_map(|request| request.field_violations);
-        let violations = fields.map(|it| Violation {
-            cause: cause(&it.reason),
-            field: it.field,
-            why: it.description,
-        });
+        let violations = fields.map(|it| Violation { cause: cause(&it.reason), field: it.field, why: it.description });
         Self {
             cause: info.as_ref().map_or(Cause::Unspecified, |info| cause(&info.reason)),
             violations: violations.collect(),

@@ -3,13 +3,14 @@ use std::{
     io::{BufRead as _, BufReader, Write as _},
     net::{TcpListener, TcpStream},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     thread,
 };
 
 use flate2::{Compression, write::GzEncoder};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -61,7 +62,7 @@ impl HostileRegistry {
 
     /// Sets the response for a path. A path that ends with a slash applies to all paths directly below it.
     pub fn say(&self, path: impl Into<String>, harm: HostileResponse) {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).insert(path.into(), harm);
+        self.answers.lock().insert(path.into(), harm);
     }
 
     /// Number of bytes sent so far.
@@ -73,7 +74,7 @@ impl HostileRegistry {
     /// Paths requested so far.
     #[must_use]
     pub fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.asked.lock().clone()
     }
 
     /// Serves an image with this configuration and these layers, and returns its name.
@@ -154,11 +155,11 @@ fn answer(
         head.push(line);
     }
     let path = first.split(' ').nth(1).unwrap_or_default().to_owned();
-    asked.lock().unwrap_or_else(PoisonError::into_inner).push(path.clone());
+    asked.lock().push(path.clone());
     let plain = path.split('?').next().unwrap_or_default();
     let directory = plain.rfind('/').map_or("", |end| &plain[..=end]);
     let harm = {
-        let answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = answers.lock();
         answers.get(plain).or_else(|| answers.get(directory)).cloned()
     };
     let mut write = |bytes: &[u8]| {

@@ -2,13 +2,14 @@ use std::{
     collections::BTreeSet,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::runtime;
 use tonic::{Code, transport::Channel};
 use warren_pki::Dialer;
@@ -80,7 +81,7 @@ impl Load {
                         while !end.load(Ordering::Relaxed) {
                             match create_through_grpc(&channels[asked % channels.len()], &name).await {
                                 Ok(()) => {
-                                    let mut written = written.lock().unwrap_or_else(PoisonError::into_inner);
+                                    let mut written = written.lock();
                                     written.names.insert(name.clone());
                                     written.acknowledged_at.push(Instant::now());
                                     break;
@@ -105,13 +106,13 @@ impl Load {
     /// Number of writes acknowledged so far.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).names.len()
+        self.written.lock().names.len()
     }
 
     /// When the last write was acknowledged.
     #[must_use]
     pub fn last_acknowledged(&self) -> Option<Instant> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).acknowledged_at.last().copied()
+        self.written.lock().acknowledged_at.last().copied()
     }
 
     /// Stops the clients; returns the names of the acknowledged services, and the longest time between two
@@ -126,7 +127,7 @@ impl Load {
         for client in self.clients.drain(..) {
             client.join().expect("the client did not panic");
         }
-        let mut written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut written = std::mem::take(&mut *self.written.lock());
         written.acknowledged_at.sort();
         let gaps = written.acknowledged_at.windows(2).map(|pair| pair[1] - pair[0]);
         (written.names, gaps.max().unwrap_or_default())

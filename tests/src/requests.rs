@@ -3,12 +3,14 @@ use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{IpAddr, SocketAddr, TcpStream},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use crate::world::run;
 
@@ -108,7 +110,7 @@ impl Requests {
                 };
                 while !end.load(Ordering::Relaxed) {
                     let answer = client.ask();
-                    let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut counts = counts.lock();
                     match answer {
                         Ok((answer, repeated)) => {
                             counts.answered += 1;
@@ -128,8 +130,8 @@ impl Requests {
         Self { end, counts, clients }
     }
 
-    fn counts(&self) -> std::sync::MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    fn counts(&self) -> parking_lot::MutexGuard<'_, Counts> {
+        self.counts.lock()
     }
 
     /// Number of requests answered so far.

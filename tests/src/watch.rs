@@ -1,9 +1,6 @@
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
+use parking_lot::Mutex;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, containers_client::ContainersClient, watch_containers_response::Change};
 
@@ -34,7 +31,7 @@ impl Watch {
     /// Last reported state of each container, by id.
     #[must_use]
     pub fn seen(&self) -> BTreeMap<String, v1::Container> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.seen.lock().clone()
     }
 }
 
@@ -52,7 +49,7 @@ async fn follow(
 ) {
     while let Ok(Some(message)) = stream.message().await {
         if let Some(Change::Changed(container)) = message.change {
-            seen.lock().unwrap_or_else(PoisonError::into_inner).insert(container.id.clone(), container);
+            seen.lock().insert(container.id.clone(), container);
         }
     }
 }

@@ -22,11 +22,12 @@ use std::{
     collections::{HashMap, HashSet},
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, Once, PoisonError},
+    sync::{Arc, Once},
     time::Duration,
 };
 
 use futures::future::{self, BoxFuture, FutureExt as _, join_all};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::MissedTickBehavior,
@@ -333,7 +334,7 @@ impl Attribution {
             let workload = listed.iter().find_map(|listed| listed.name(&id))?;
             let name = (workload.name == workload.instance.name || workload.shared_name.is_some())
                 .then(|| workload.to_string())?;
-            let group = self.groups.lock().unwrap_or_else(PoisonError::into_inner).find(&name);
+            let group = self.groups.lock().find(&name);
             (group != self.maps.group(cgroup)).then_some((cgroup, Some(name)))
         }));
         if renamed.is_empty() {
@@ -341,7 +342,7 @@ impl Attribution {
         }
         let former = Vec::from_iter(renamed.iter().filter_map(|(cgroup, _)| self.maps.group(*cgroup)));
         self.assign(renamed);
-        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.lock();
         // Beyond `--max-workloads`, a container stays in `other`.
         let is_former =
             |group| groups.resolve(group).is_some_and(|group| group >= FIRST_ASSIGNED && former.contains(&group));
@@ -445,7 +446,7 @@ impl Attribution {
         let warn = |error: probes::Error| {
             tracing::warn!(error = probes::describe(&error), "the measurements of a container have no workload name");
         };
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock();
         let mut assign = |cgroup, name: Option<String>| {
             let group = name.map_or(Ok(UNASSIGNED), |name| groups.number(&self.maps, &name))?;
             self.save_description(&groups, group);
@@ -470,7 +471,7 @@ impl Attribution {
     /// Lists the containers with a fallback name, with their cgroups.
     fn with_fallback(&self) -> Vec<ContainerCgroup> {
         let known = self.maps.in_group(|group| !is_unnamed(group));
-        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.lock();
         let has_fallback = |(id, cgroup): &ContainerCgroup| {
             let group = self.maps.group(*cgroup).unwrap_or(UNASSIGNED);
             groups.name(group).ends_with(&format!("-{}/", short_id(id)))

@@ -1,17 +1,14 @@
 //! Reads pushed blobs from the managers. Each read has a connection of its own, so that it does not delay the session,
 //! and continues at another manager when one fails.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -76,7 +73,7 @@ impl ManagerBlobs {
     }
 
     fn failures(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failures.lock()
     }
 }
 

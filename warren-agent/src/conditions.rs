@@ -2,10 +2,11 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use warren_proto::v1;
 
@@ -60,7 +61,7 @@ impl Conditions {
     pub(crate) fn holding(&self, now: Instant) -> Vec<v1::NodeCondition> {
         let holds = |condition: &Condition| {
             let problem = (condition.check)().err();
-            let mut fails_since = condition.fails_since.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut fails_since = condition.fails_since.lock();
             let Some(message) = problem else {
                 *fails_since = None;
                 return None;
@@ -83,12 +84,12 @@ pub(crate) struct Finding(Arc<Mutex<Option<String>>>);
 
 impl Finding {
     fn set(&self, problem: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+        *self.0.lock() = problem;
     }
 
     /// Returns the latest result.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone().map_or(Ok(()), Err)
+        self.0.lock().clone().map_or(Ok(()), Err)
     }
 }
 

@@ -1,12 +1,9 @@
 //! Where a container with a console meets its client. The container's worker owns the task, and the client's call owns
 //! the pipes: the task is created only when they are read, and deleted only when the call has its exit code.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_proto::v1;
@@ -41,8 +38,7 @@ struct Attached {
 
 impl Consoles {
     fn by_container(&self) -> MutexGuard<'_, HashMap<String, Attached>> {
-        // Every change is one insertion or removal: a panic leaves the map consistent.
-        self.by_container.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_container.lock()
     }
 
     /// Offers pipes to a container, and waits until it runs. Its task exists until the guard is dropped. Returns `None`

@@ -6,7 +6,7 @@ use std::{
     num::NonZeroU32,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use hickory_proto::{ProtoError, op::ResponseCode, rr::RecordType};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use warren_dns::{Clients, Forwarder, Limits, Observer, Origin, Sockets, Upstreams, Zone, serve};
 use warren_histogram::Histogram;
@@ -132,11 +133,11 @@ impl Resolver {
     ///
     /// The reason why it does not.
     pub fn check(&self) -> Result<(), String> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone().map_or(Ok(()), Err)
+        self.problem.lock().clone().map_or(Ok(()), Err)
     }
 
     fn set_problem(&self, problem: Option<String>) {
-        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+        *self.problem.lock() = problem;
     }
 
     /// Answers queries until `shutdown` is cancelled. Follows changes of the directory and of the upstream servers.
@@ -306,7 +307,7 @@ impl ResolverCounts {
         let (origin, code) = (place(&ORIGINS, &Origin::Local), place(&CODES, &ResponseCode::NoError));
         self.requests[origin][code][place(&TYPES, &kind)].fetch_add(answers.count(), Ordering::Relaxed);
         self.kernel_answers.fetch_add(answers.count(), Ordering::Relaxed);
-        let mut durations = self.durations[origin].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut durations = self.durations[origin].lock();
         durations.get_or_insert(Histogram::EMPTY).merge(answers);
     }
 
@@ -340,7 +341,7 @@ impl Observer for ResolverCounts {
         let origin = place(&ORIGINS, &source).min(ORIGINS.len() - 1);
         self.requests[origin][place(&CODES, &code)][place(&TYPES, &kind)].fetch_add(1, Ordering::Relaxed);
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let mut durations = self.durations[origin].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut durations = self.durations[origin].lock();
         durations.get_or_insert(Histogram::EMPTY).observe(nanos);
     }
 
@@ -354,7 +355,7 @@ impl Source for Resolver {
     fn collect(&self) -> Vec<Series> {
         let mut series = Vec::new();
         for ((_, origin), durations) in ORIGINS.iter().zip(&self.current_counts().durations) {
-            if let Some(histogram) = durations.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+            if let Some(histogram) = durations.lock().as_ref() {
                 series.push(Series::new(
                     "warren_dns_server_request_duration_seconds",
                     &[("source", origin)],

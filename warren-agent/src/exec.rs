@@ -7,12 +7,13 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -67,8 +68,7 @@ impl Execs {
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<String, CancellationToken>> {
-        // Every change is one insertion or removal: a panic leaves the map consistent.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Ends a command whose caller has disconnected.

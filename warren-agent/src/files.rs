@@ -19,11 +19,12 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures::TryStreamExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::NamedTempFile;
 use tokio::io::AsyncWriteExt as _;
 use warren_proto::v1;
@@ -97,7 +98,7 @@ impl ProjectFiles {
     }
 
     fn uses(&self) -> MutexGuard<'_, BlobUses> {
-        self.uses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.uses.lock()
     }
 
     /// Keeps the blobs of a container until [`Self::release`].

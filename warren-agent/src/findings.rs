@@ -3,10 +3,11 @@
 use std::{
     borrow::Cow,
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
+use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_findings::{Diagnosis, Evidence, INTERVAL, LENGTH, Reading, Summary, Window};
 use warren_proto::v1;
@@ -110,7 +111,7 @@ impl Recorder {
     }
 
     fn record_replicas(&self, window: &mut Window) {
-        let mut latest = self.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.replicas.lock();
         for (key, before) in std::mem::replace(&mut *latest, (self.read_replicas)()) {
             if let Some(after) = latest.get(&key) {
                 window.add_replica(key.0, &key.1, before, *after);
@@ -122,7 +123,7 @@ impl Recorder {
     fn evidence(&self, window: &mut Window, reading: &Reading) -> Evidence<'static> {
         self.record_replicas(window);
         let (signals, now) = window.signals(reading);
-        let replicas = self.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let replicas = self.replicas.lock();
         Evidence {
             signals: Cow::Owned(signals),
             now,
@@ -138,7 +139,7 @@ impl Recorder {
 
     /// Reads the sources with the window locked: readings out of order would look like resets.
     fn read<T>(&self, with: impl FnOnce(&mut Window, &Reading) -> T) -> T {
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window.lock();
         let is_complete = (self.is_complete)();
         let series = self.sources.iter().flat_map(|source| source.collect()).collect();
         with(&mut window, &Reading { at: Instant::now(), series, is_complete })

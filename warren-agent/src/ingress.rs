@@ -12,12 +12,13 @@ use std::{
     os::{fd::OwnedFd, unix::process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures::future::OptionFuture;
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::{TcpListener, TcpSocket, UnixStream},
@@ -187,8 +188,7 @@ impl Ingress {
     }
 
     fn known(&self) -> MutexGuard<'_, LastReport> {
-        // Every change is one assignment: a panic leaves the value consistent.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Checks that the ingress works.

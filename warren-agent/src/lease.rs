@@ -7,10 +7,11 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
@@ -62,7 +63,7 @@ impl Leases {
 
     /// Records a confirmation by a manager. `at` is when the request was sent, as time since boot.
     pub(crate) fn renew(&self, at: Duration) {
-        let mut renewed = self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut renewed = self.renewed.lock();
         let latest = renewed.map_or(at, |known| known.max(at));
         *renewed = Some(latest);
         let new = self.path.with_extension("new");
@@ -76,7 +77,7 @@ impl Leases {
 
     /// Whether a lease has expired.
     pub(crate) fn is_expired(&self, lease: Duration) -> bool {
-        let renewed = *self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
+        let renewed = *self.renewed.lock();
         renewed.is_none_or(|renewed| since_boot() > renewed + lease)
     }
 

@@ -20,10 +20,12 @@ use std::{
     ffi::OsString,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
+use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_util::sync::CancellationToken;
 use warren_proto::v1;
 use warren_telemetry::{Meters, otlp::LineExporter};
@@ -117,7 +119,7 @@ impl Logs {
         }
         let (directory, counted) = (options.directory.clone(), Mutex::new(Counted::default()));
         meters.observe("warren_log_lines_lost_total", move |report| {
-            report.value(counted.lock().unwrap_or_else(PoisonError::into_inner).update(&directory), &[]);
+            report.value(counted.lock().update(&directory), &[]);
         });
         Self {
             options,
@@ -233,14 +235,13 @@ impl Logs {
 
     /// Sets the containers whose logs do not expire, and are the last to be removed for room.
     pub(crate) fn keep(&self, containers: Vec<String>) {
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(containers.into_iter().collect());
+        *self.kept.lock() = Some(containers.into_iter().collect());
     }
 
     /// Returns whether a container's log is kept, and updates its mark.
     fn sync_mark(&self, container: &str) -> bool {
         let mark = self.directory(container).join(KEPT);
-        let named =
-            self.kept.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|kept| kept.contains(container));
+        let named = self.kept.lock().as_ref().map(|kept| kept.contains(container));
         let is_marked = mark.exists();
         if named == Some(!is_marked) {
             // If this fails, the next sweep tries again.
@@ -347,12 +348,8 @@ fn last_written(directory: &Path) -> Option<SystemTime> {
 
 /// Percent-encodes everything that may have a meaning in a URI.
 fn escaped(text: &str) -> String {
-    text.bytes()
-        .map(|byte| match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'_' | b'-' => char::from(byte).to_string(),
-            other => format!("%{other:02X}"),
-        })
-        .collect()
+    const SPECIAL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'_').remove(b'-');
+    utf8_percent_encode(text, SPECIAL).to_string()
 }
 
 #[cfg(test)]

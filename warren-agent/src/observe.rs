@@ -1,12 +1,9 @@
 //! Runs the probes alone, on a host under any orchestrator: they time every container and every DNS query.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::{
     sync::CancellationToken,

@@ -13,9 +13,10 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::{MountFlags, mount};
 use warren_proto::v1::{self, OnUpdate, SecretKind, SecretValue};
 use warren_spec::Stack;
@@ -190,8 +191,7 @@ impl Secrets {
     }
 
     fn values(&self) -> MutexGuard<'_, BTreeMap<(bool, String), SecretValue>> {
-        // Every change is one insertion or removal: a panic leaves the map consistent.
-        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+        self.values.lock()
     }
 
     /// Applies an update from a manager. A `complete` one replaces all values. Returns the secrets and configs that are

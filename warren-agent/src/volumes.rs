@@ -15,10 +15,11 @@ use std::{
     net::{IpAddr, ToSocketAddrs as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::{MountFlags, mount};
 use warren_proto::v1;
 use warren_spec::{Policy, Stack};
@@ -261,16 +262,16 @@ impl Volumes {
     }
 
     fn known(&self) -> MutexGuard<'_, VolumeRecords> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Runs `work` with the volume's lock held.
     fn locked<T>(&self, id: &str, work: impl FnOnce() -> T) -> T {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         let turn = Arc::clone(turns.entry(id.to_owned()).or_default());
         drop(turns);
-        let _held = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _held = turn.lock();
         work()
     }
 

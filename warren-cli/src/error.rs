@@ -175,7 +175,6 @@ fn joined(errors: &[Error]) -> String {
 }
 
 impl Error {
-
     /// Combines the errors of several operations into one.
     pub(crate) fn all(outcomes: impl IntoIterator<Item = Result<(), Self>>) -> Result<(), Self> {
         let mut errors: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();

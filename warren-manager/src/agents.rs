@@ -184,12 +184,7 @@ impl Dispatcher {
 
     /// Sends assignments, authorities, the heartbeat period and the network directory as they change, until the agent
     /// disconnects, its node is removed or this manager loses the leadership.
-    async fn send(
-        self,
-        node: NodeId,
-        mut assigned: Assigned,
-        to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
-    ) {
+    async fn send(self, node: NodeId, mut assigned: Assigned, to: mpsc::Sender<Result<v1::ManagerMessage, Status>>) {
         let mut state = self.store.watch();
         let mut telemetry_interval = self.telemetry_queue.interval();
         let mut sent_periods = self.periods(None);

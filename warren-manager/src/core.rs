@@ -41,7 +41,8 @@ use crate::{
     metrics::ManagerMetrics,
     problems::{ProblemMemory, ProblemSources},
     state::{
-        Actor, Change, Cluster, ClusterNetwork, InvalidNetwork, JoinToken, Machine, Manager, OLDEST_RUNNING_SCHEMA, Origin, State, Transaction,
+        Actor, Change, Cluster, ClusterNetwork, InvalidNetwork, JoinToken, Machine, Manager, OLDEST_RUNNING_SCHEMA,
+        Origin, State, Transaction,
     },
     store::{self, Store},
     telemetry::{self, Collected, feed::Feed},

@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use opentelemetry::KeyValue;
+use parking_lot::Mutex;
 use time::OffsetDateTime;
 use warren_certificate::{Bundle, Certificate};
 use warren_manager_monitor::problems::ServingFaults;
@@ -213,7 +214,7 @@ impl Periods {
     /// Calls `observe` with the name of each certificate's secret, and its period. Does nothing on followers.
     fn for_each(&self, observe: impl Fn(&str, &Period)) {
         let Some(state) = telemetry::led(&self.store) else { return };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let of_ingresses = state.ingresses().filter_map(|it| Some(((&it.stack, it.certificate()?), it.hosts())));
         let of_certificates = state.certificates().map(|it| ((&it.stack, it.name.as_str()), it.hosts.clone()));
         let mut hosts = BTreeMap::<_, BTreeSet<_>>::new();

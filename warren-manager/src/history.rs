@@ -3,12 +3,9 @@
 //! [`warren_manager_monitor::history`] explains the method. This shell passes it the time, the state and the Raft term
 //! with each call, and runs nothing between reports and queries.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use warren_findings::Evidence;
 pub(crate) use warren_manager_monitor::history::{Entity, Handover, Readings, Segment, WINDOWS, replica_name};
@@ -110,8 +107,7 @@ impl History {
     fn with<T>(&self, action: impl FnOnce(&mut Recording, Present<'_>) -> T) -> T {
         let state = self.store.view();
         let status = self.store.raft().status();
-        // A panic loses only a part of one report, so the recording stays in use.
-        let mut recording = self.recording.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recording = self.recording.lock();
 
         // The clock is read with the lock held, so that the recording never sees it go back.
         let Timestamp(now) = self.began_at.after(self.began.elapsed());

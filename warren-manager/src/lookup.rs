@@ -14,9 +14,7 @@ use crate::{
     error::Error,
     ids::{self, NodeId},
     messages::validate::Invalid,
-    state::{
-        Container, ContainerState, Desired, Grant, Mode, Node, Record, Secret, Service, State, kind_name,
-    },
+    state::{Container, ContainerState, Desired, Grant, Mode, Node, Record, Secret, Service, State, kind_name},
 };
 
 /// Parses the field `stack` of a request, and checks that the caller has access to that stack.
@@ -25,7 +23,6 @@ pub(crate) fn stack(name: &str) -> Result<Stack, Error> {
     check_stack(&stack)?;
     Ok(stack)
 }
-
 
 /// Checks that the caller has access to a stack.
 fn check_stack(stack: &Stack) -> Result<(), Error> {

@@ -1,13 +1,9 @@
 //! Connections to the other managers, for Raft messages, for blobs, and for calls that are forwarded to the leader.
 
-use std::{
-    collections::HashMap,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use warren_pki::{Credentials, Dialer};
@@ -48,8 +44,7 @@ impl Peers {
     }
 
     fn pooled(&self, pool: &Pool, address: &str) -> Result<Channel, warren_pki::Error> {
-        // Every change is a single insertion, so a panic leaves the map consistent.
-        let mut channels = pool.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = pool.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }

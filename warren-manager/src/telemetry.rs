@@ -4,11 +4,12 @@ pub(crate) mod feed;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use opentelemetry::KeyValue;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use warren_proto::v1;
 use warren_telemetry::{Meters, Series, SeriesSet, Source, build::BuildInfo};
@@ -76,8 +77,7 @@ pub(crate) struct Collected {
 
 impl Collected {
     fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
-        // Every change is a single insertion, so a panic leaves them consistent.
-        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshots.lock()
     }
 
     /// Records that a session with a node begins, and returns its number.

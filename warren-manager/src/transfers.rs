@@ -9,11 +9,9 @@ pub(crate) mod link;
 pub(crate) mod rules;
 pub(crate) mod turns;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 use warren_proto::v1::{
@@ -73,7 +71,7 @@ impl Transfers {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     fn is_running(&self, volume: &Volume) -> bool {
@@ -170,8 +168,7 @@ impl Transfers {
                 ArchivePart::End(summary) => break summary,
             }
         };
-        if let Err(status) = self.commit(&volume, TransferStep::BackedUp).await
-        {
+        if let Err(status) = self.commit(&volume, TransferStep::BackedUp).await {
             tracing::warn!(volume = volume.qualified_name(), why = status.message(), "volume backup not recorded");
         }
         send(backup::Message::End(summary)).await

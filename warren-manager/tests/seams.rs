@@ -5,12 +5,13 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{body::Body, service::Routes};
@@ -75,7 +76,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     fn content(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        self.content.lock()
     }
 
     /// Copies the disk for another machine. What the first one writes later does not reach the copy.
@@ -223,7 +224,7 @@ impl Manager {
         self.services().create_service(request).await.map(drop)
     }
 
-    async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.shutdown.cancel();
         self.core.stop().await;
     }
@@ -241,7 +242,12 @@ pub(crate) async fn agent(routes: Direct, id: &'static str) {
     NodesClient::new(routes.clone()).register_node(request).await.expect("registered");
     let (sender, outgoing) = tokio::sync::mpsc::channel(100);
     let send = async |message| sender.send(v1::AgentMessage { message: Some(message) }).await;
-    let hello = v1::Hello { node_id: id.to_owned(), boot_id: "boot".to_owned(), ..Default::default() };
+    let hello = v1::Hello {
+        node_id: id.to_owned(),
+        boot_id: "boot".to_owned(),
+        schema: warren_manager::state::SCHEMA,
+        ..Default::default()
+    };
     send(agent_message::Message::Hello(hello)).await.expect("open");
     let session = DispatcherClient::new(routes).session(ReceiverStream::new(outgoing)).await;
     let mut incoming = session.expect("a session").into_inner();

@@ -6,10 +6,11 @@ mod session;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use tokio::sync::Notify;
@@ -127,8 +128,6 @@ pub(crate) struct Agent {
     dice: Arc<Mutex<Xoshiro256PlusPlus>>,
     /// The node's clock at the start of the simulation: a random time within two years.
     clock: Duration,
-    /// False for one agent in five, as if it were of an earlier version.
-    supports_stacks: bool,
     knows_leader: bool,
 }
 
@@ -138,7 +137,6 @@ impl Agent {
         let clock = Duration::from_secs(1_700_000_000 + dice.random_range(0..63_000_000));
         Self {
             clock,
-            supports_stacks: !number.is_multiple_of(5),
             knows_leader: false,
             id: format!("n{number:02}"),
             inner: Arc::default(),
@@ -154,11 +152,11 @@ impl Agent {
     }
 
     fn inner(&self) -> MutexGuard<'_, AgentState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn roll(&self, range: std::ops::Range<u64>) -> u64 {
-        self.dice.lock().unwrap_or_else(PoisonError::into_inner).random_range(range)
+        self.dice.lock().random_range(range)
     }
 
     /// Returns a time since the start of the simulation by the node's own clock, which differs from all others.
@@ -278,9 +276,6 @@ impl Agent {
         for assignment in message.changed {
             let id = assignment.container_id.clone();
             let runs = assignment.desired_state() == ContainerState::Running;
-            if !self.supports_stacks && !Stack::split(&assignment.service_name).0.is_default() {
-                self.shared.fail(format!("{} cannot isolate {id} of {}", self.id, assignment.service_name));
-            }
             let known = self.inner().containers.get(&id).cloned();
             let stack = Stack::split(&assignment.service_name).0;
             let new = |state, stopping| Container {

@@ -4,10 +4,11 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use warren_raft::{
     Entry, LogId, Vote,
@@ -93,7 +94,7 @@ impl Disk {
     }
 
     fn inner(&self) -> MutexGuard<'_, DiskState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Whether nothing has been made durable yet.

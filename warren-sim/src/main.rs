@@ -24,15 +24,13 @@ mod world;
 use std::{
     env, panic,
     process::{Command, ExitCode, Output},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     thread,
     time::Instant,
 };
 
 use clap::{Parser, ValueEnum};
+use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Scenario {
@@ -147,7 +145,7 @@ fn many(arguments: &Arguments) -> ExitCode {
                 while let Some(&(scenario, seed)) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let (passed, printed) = child(scenario, seed);
                     if !passed {
-                        failed.lock().unwrap_or_else(PoisonError::into_inner).push((scenario, seed));
+                        failed.lock().push((scenario, seed));
                     }
                     if !passed || !arguments.quiet {
                         print!("{printed}");
@@ -156,7 +154,7 @@ fn many(arguments: &Arguments) -> ExitCode {
             });
         }
     });
-    let mut failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut failed = failed.into_inner();
     failed.sort_unstable();
     println!("{} of {} runs passed in {:.0} s", runs.len() - failed.len(), runs.len(), began.elapsed().as_secs_f64());
     let Some((scenario, seed)) = failed.first() else { return ExitCode::SUCCESS };

@@ -12,12 +12,12 @@ use std::{
     panic::resume_unwind,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use parking_lot::Mutex;
 
 use self::{initramfs::Contents, package::Package};
 use crate::{
@@ -333,7 +333,7 @@ pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, depth: Dep
     let rows = Mutex::new(rows.into_iter());
     let boot_rows = || -> Result<()> {
         loop {
-            let next = rows.lock().unwrap_or_else(PoisonError::into_inner).next();
+            let next = rows.lock().next();
             let Some(((kernel, package, initramfs), row)) = next else { return Ok(()) };
             boot_all(row, |one| {
                 let qemu = machine::command(architecture, kernel.processors, &package.image, initramfs, one.parameter);

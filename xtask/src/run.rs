@@ -9,12 +9,12 @@ use std::{
     panic::resume_unwind,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, bail};
+use parking_lot::Mutex;
 
 /// The workspace's directory.
 pub(crate) fn workspace() -> PathBuf {
@@ -110,12 +110,12 @@ static STEP_TIMES: Mutex<Vec<(String, Duration)>> = Mutex::new(Vec::new());
 /// Prints and records a step's duration.
 pub(crate) fn took(what: &str, time: Duration) {
     println!("    {:.1} s", time.as_secs_f64());
-    STEP_TIMES.lock().unwrap_or_else(PoisonError::into_inner).push((what.to_owned(), time));
+    STEP_TIMES.lock().push((what.to_owned(), time));
 }
 
 /// Prints the duration of each step, and the time since `began`.
 pub(crate) fn print_step_times(began: Instant) {
-    let parts = STEP_TIMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let parts = STEP_TIMES.lock();
     println!("==> times");
     for (what, time) in parts.iter().map(|(what, time)| (what.as_str(), *time)).chain([("together", began.elapsed())]) {
         println!("    {:>7.1} s  {what}", time.as_secs_f64());
@@ -174,7 +174,7 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
     };
     // Also makes threads take turns, because apt fails while another one runs.
     static HAS_UPDATED: Mutex<bool> = Mutex::new(false);
-    let mut has_updated = HAS_UPDATED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut has_updated = HAS_UPDATED.lock();
     if !*has_updated {
         step("updating the list of packages", apt().args(["update", "-qq"]))?;
         *has_updated = true;

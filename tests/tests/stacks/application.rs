@@ -12,13 +12,14 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use warren_tests::{
     Cli as _, ExternalHost, Inside, Process, Registry, RegistryOptions, World, find, free_port, run,
@@ -227,7 +228,7 @@ impl Load {
                 while !end.load(Ordering::Relaxed) {
                     let at = Instant::now();
                     let answer = ask(port, "/hit");
-                    asked.lock().unwrap_or_else(PoisonError::into_inner).push(Asked { at, answer });
+                    asked.lock().push(Asked { at, answer });
                     std::thread::sleep(PAUSE);
                 }
             })
@@ -237,7 +238,7 @@ impl Load {
     }
 
     fn since(&self, at: Instant) -> Vec<Asked> {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = self.asked.lock();
         asked.iter().filter(|one| one.at >= at).cloned().collect()
     }
 
@@ -275,7 +276,7 @@ impl Load {
         for client in self.clients.drain(..) {
             client.join().expect("the client did not panic");
         }
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = self.asked.lock();
         asked.iter().filter_map(|one| number(one.answer.as_ref().ok()?)).collect()
     }
 }

@@ -4,9 +4,10 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     str::FromStr,
-    sync::{LazyLock, Mutex, PoisonError},
+    sync::LazyLock,
 };
 
+use parking_lot::Mutex;
 use warren_proto::v1;
 use warren_spec::{Controller, Controllers};
 
@@ -94,7 +95,7 @@ pub fn protect_children(parent: &Path) -> io::Result<()> {
     let Some((directory, true)) = found.filter(|(directory, _)| directory.join("memory.low").exists()) else {
         return Ok(());
     };
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let protected: u64 =
         fs::read_dir(&directory)?.flatten().map(|child| Files(child.path()).number("memory.low")).sum();
     fs::write(directory.join("memory.low"), protected.to_string())

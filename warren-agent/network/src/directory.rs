@@ -8,10 +8,11 @@ use std::{
     collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use warren_proto::v1;
 
@@ -90,8 +91,7 @@ impl Directory {
     }
 
     fn own(&self) -> MutexGuard<'_, Own> {
-        // Every change is a single assignment, so a panic cannot leave inconsistent state.
-        self.0.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.own.lock()
     }
 
     /// Watches the tables.

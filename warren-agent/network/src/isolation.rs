@@ -192,7 +192,6 @@ impl Family<'_> {
         self.rules.chains.insert(format!("between{v}"), checks);
     }
 
-
     /// Adds each container as a server and as a client.
     fn add_containers(&mut self, containers: &BTreeMap<IpAddr, &str>, services: &ListedServices<'_>) {
         let v = self.v;

@@ -59,13 +59,14 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use defguard_wireguard_rs::key::Key;
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use warren_agent_probes::{Answers, Shortcut};
 use warren_proto::v1;
@@ -348,8 +349,7 @@ impl Network {
     }
 
     fn changing(&self) -> MutexGuard<'_, NetworkState> {
-        // Every change is a single assignment, so a panic cannot leave inconsistent state.
-        self.0.changing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.changing.lock()
     }
 
     fn has_v6(&self) -> bool {
@@ -450,7 +450,7 @@ impl Network {
     }
 
     fn unrouted(&self) -> MutexGuard<'_, UnroutedLinks> {
-        self.0.unrouted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.unrouted.lock()
     }
 
     fn next_place(&self) -> Option<u8> {

@@ -3,9 +3,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use warren_telemetry::{Measurement, Series, Source};
 
 /// The counts of the pings to each peer.
@@ -24,7 +24,7 @@ struct PingCounts {
 impl PacketLoss {
     /// Records a round. `peers` has the hostnames of those that answer as a rule: a silent one is not lossy, but gone.
     pub(super) fn record(&self, peers: &BTreeMap<Ipv4Addr, &str>, pinged: &BTreeSet<Ipv4Addr>, answers: &[Ipv4Addr]) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|address, counts| peers.get(address) == Some(&counts.hostname.as_str()));
         for (address, hostname) in peers {
             let counts = all
@@ -51,7 +51,7 @@ impl PingCounts {
 
 impl Source for PacketLoss {
     fn collect(&self) -> Vec<Series> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         let series = all.values().filter(|counts| counts.lost > 0).flat_map(|counts| {
             [("answered", counts.answered), ("lost", counts.lost)].map(|(result, count)| {
                 let labels = [("peer", counts.hostname.as_str()), ("result", result)];

@@ -6,7 +6,6 @@ use std::{
     collections::{HashMap, HashSet},
     net::{IpAddr, Ipv4Addr},
     os::fd::{AsFd as _, BorrowedFd},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use aya::{
@@ -14,6 +13,7 @@ use aya::{
     programs::ProgramFd,
 };
 use hickory_proto::rr::RecordType;
+use parking_lot::{Mutex, MutexGuard};
 use warren_agent_ebpf::abi::answers::{Client, Key, MAX_NAMES, Multiple, Name, SOA_LEN, Single, Template};
 use warren_dns::{Limits, Zone, record_header};
 use warren_histogram::Histogram;
@@ -77,8 +77,7 @@ impl Answers {
     }
 
     fn maps(&self) -> MutexGuard<'_, AnswerMaps> {
-        // Every write is a system call, which a panic cannot interrupt halfway.
-        self.maps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.maps.lock()
     }
 
     /// Returns the program for containers' links.
@@ -103,8 +102,7 @@ impl Answers {
     ///
     /// When the kernel may still answer from an earlier zone.
     pub fn update(&self, zone: &Zone) -> Result<usize, Error> {
-        // A panic leaves `None`.
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         let (earlier, (hosts, total)) = (written.take(), select(zone, MAX_NAMES as usize));
         match template(zone).map(|template| self.write(&template, earlier.as_ref(), hosts)) {
             Some(Ok(hosts)) => return Ok(total - written.insert(hosts).len()),

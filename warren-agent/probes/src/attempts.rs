@@ -4,11 +4,11 @@ mod records;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::{MutexGuard, PoisonError},
     time::Duration,
 };
 
 use aya::{Pod, maps::MapError};
+use parking_lot::MutexGuard;
 use warren_proto::v1;
 
 pub(super) use self::records::CgroupRecords;
@@ -24,8 +24,7 @@ const KEPT: Duration = Duration::from_secs(60);
 
 impl Maps {
     fn records(&self) -> MutexGuard<'_, CgroupRecords> {
-        // A panic loses one addition at most.
-        self.cgroup_records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cgroup_records.lock()
     }
 
     /// Adds settled DNS queries to the counts of a cgroup.

@@ -7,14 +7,12 @@ use std::{
     fmt,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use aya::maps::{Array, MapData, MapError, PerCpuArray, RingBuf};
+use parking_lot::{Mutex, MutexGuard};
 use warren_agent_ebpf::abi::{
     ContainerId, GroupName, ID_LEN, Meta, Registration, SweepIntent,
     container::{self, RecordKey, Unnamed, UnnamedKey},
@@ -162,8 +160,7 @@ impl Maps {
     }
 
     pub(super) fn written(&self) -> MutexGuard<'_, Written> {
-        // Every write is a system call, which a panic cannot interrupt halfway.
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 
     /// Returns the directory of the pins.

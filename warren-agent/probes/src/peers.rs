@@ -5,11 +5,12 @@ mod local;
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use aya::{Pod, maps::MapError};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use warren_agent_ebpf::abi::tcp::{Address, Destination, NAME_LEN, Peer, mapped};

@@ -1,14 +1,13 @@
 //! Logs single events.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use warren_agent_ebpf::abi::dns::rcode;
 
 use super::{DnsEvent, Groups, LifecycleEvent, LifecycleEventKind, Maps};
 
 /// Returns the name of a group: a service, or a namespace, workload and container.
 fn name_of(groups: &Mutex<Groups>, group: u32) -> String {
-    groups.lock().unwrap_or_else(PoisonError::into_inner).name(group).trim_matches('/').to_owned()
+    groups.lock().name(group).trim_matches('/').to_owned()
 }
 
 /// Logs a lifecycle event, at level `debug`: a busy node has several per second, and the metrics count them all.
@@ -29,7 +28,7 @@ pub fn log_lifecycle(event: &LifecycleEvent, maps: &Maps, groups: &Mutex<Groups>
 
 /// Logs a slow or failed DNS query, and traces a slow one.
 pub fn report_dns(event: &DnsEvent, groups: &Mutex<Groups>) {
-    groups.lock().unwrap_or_else(PoisonError::into_inner).trace_query(event);
+    groups.lock().trace_query(event);
     tracing::info!(
         workload = name_of(groups, event.group),
         name = event.name.as_deref(),

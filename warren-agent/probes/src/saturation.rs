@@ -10,11 +10,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_agent_ebpf::abi::container::state;
 use warren_agent_host::cgroup::{Hierarchies, everywhere};
@@ -85,7 +86,7 @@ impl Source for Saturation {
 impl SaturationReader {
     fn read(&mut self) -> Vec<Series> {
         let fullest = self.measure();
-        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.lock();
         self.overflows.totals.retain(|group, _| groups.resolve(*group).is_some());
         let mut series = Vec::new();
         // A pod's sandbox has the listeners of the pod's other containers.
@@ -123,7 +124,7 @@ impl SaturationReader {
             containers.into_iter().filter(|(_, container)| !matches!(container.state, state::CREATING | state::EXITED));
         let wanted = running.filter_map(|(cgroup, container)| {
             let group = self.maps.group(cgroup)?;
-            let group = self.groups.lock().unwrap_or_else(PoisonError::into_inner).resolve(group)?;
+            let group = self.groups.lock().resolve(group)?;
             Some((cgroup, (group, container.init_tgid)))
         });
         for (cgroup, (group, init)) in usage::locate(&mount, usage::parent(&self.maps), wanted.collect()) {

@@ -2,11 +2,12 @@
 //! and requests, and clean up the maps.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_telemetry::{Series, Source};
@@ -98,7 +99,7 @@ async fn sweep(
         let swept = tokio::task::spawn_blocking(move || {
             let now = monotonic_now();
             // No step depends on the success of another: a full map must not prevent what makes room in it.
-            let counted = queries.lock().unwrap_or_else(PoisonError::into_inner).run(&maps, &groups, now);
+            let counted = queries.lock().run(&maps, &groups, now);
             let attributed = maps.attribute_unnamed(now);
             let tidied = if ticks.is_multiple_of(TIDY) { tidy(&maps, &groups, now) } else { Ok(()) };
             counted.and(attributed).and(tidied)
@@ -115,7 +116,7 @@ fn tidy(maps: &Maps, groups: &Mutex<Groups>, now: Duration) -> Result<(), Error>
     maps.remove_stale_operations(now);
     let closed = requests::remove_closed(maps);
     // The lock keeps scrapes from seeing half of a change.
-    let mut groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut groups = groups.lock();
     let merged = maps.merge_provisional();
     let count = groups.forget_unused(maps, Instant::now())?;
     if count > 0 {

@@ -5,7 +5,6 @@ use std::{
     net::SocketAddr,
     os::fd::{AsFd as _, BorrowedFd},
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -14,6 +13,7 @@ use aya::{
     programs::ProgramFd,
     util::KernelVersion,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use warren_agent_ebpf::abi::shortcut::{Direction, GRANT_BYTES, Grant, Sightings, Transit};
 
@@ -113,8 +113,7 @@ impl Shortcut {
     }
 
     fn maps(&self) -> MutexGuard<'_, ShortcutMaps> {
-        // Every write is a system call, which a panic cannot interrupt halfway.
-        self.maps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.maps.lock()
     }
 
     /// Returns the program for the packets that arrive on a link, and that for those that leave by it.

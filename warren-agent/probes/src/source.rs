@@ -3,10 +3,11 @@
 use std::{
     fs,
     os::fd::{AsFd as _, AsRawFd as _},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use aya::programs::ProgramInfo;
+use parking_lot::Mutex;
 use warren_telemetry::{Measurement, Series, Source};
 
 use super::{
@@ -44,7 +45,7 @@ impl ProbeSource {
         for (reason, index) in probe.losses {
             series.push(lost(probe.name, reason, self.maps.counter(*index)?));
         }
-        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.lock();
         (probe.series)(&self.maps, &groups, series)
     }
 }

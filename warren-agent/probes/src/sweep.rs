@@ -6,8 +6,9 @@
 //! unmatched. Removing and counting are two system calls. An intent that is written before them lets the next agent
 //! complete the operation if this one is killed in between, so that no query is lost or counted twice.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use warren_agent_ebpf::abi::{SweepIntent, dns, group};
 
 use super::{

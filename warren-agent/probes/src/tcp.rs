@@ -4,7 +4,6 @@ mod exported;
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::PoisonError,
     time::{Duration, Instant},
 };
 
@@ -87,7 +86,7 @@ fn offsets(btf: &Btf) -> Result<SocketOffsets, Error> {
 
 fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {
     let tcp = TcpMaps::open(maps.directory())?;
-    let mut exported = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut exported = maps.tcp_exported.lock();
     // The totals first: a connection that ends in between is missing from this reading, rather than in it twice.
     let mut edges: HashMap<Edge, Totals> = tcp.totals.iter().flatten().collect();
     for connection in exported.sample_if_due(Instant::now(), || tcp.sample(maps))? {
@@ -150,7 +149,7 @@ pub fn expire_peers(maps: &Maps, now: Duration) -> Result<(), Error> {
     }
     let mut tcp = TcpMaps::open(maps.directory())?;
     let mut requests = RequestMaps::open(maps.directory())?;
-    let _no_scrape = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
+    let _no_scrape = maps.tcp_exported.lock();
     let connected: HashSet<u64> = tcp.sample(maps)?.iter().map(|connection| connection.edge.peer).collect();
     let mut unused = HashSet::new();
     for (id, peer) in tcp.peers.iter().flatten().collect::<Vec<_>>() {

@@ -10,9 +10,9 @@ use std::{
     fs,
     os::unix::fs::{DirEntryExt as _, MetadataExt as _},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use warren_agent_ebpf::abi::{
     Usage,
     container::{Container, flag, state},
@@ -114,7 +114,7 @@ pub fn settle_usage(event: &LifecycleEvent, maps: &Maps, groups: &Mutex<Groups>)
     if event.kind != LifecycleEventKind::Stopped {
         return;
     }
-    let _exclusive = groups.lock().unwrap_or_else(PoisonError::into_inner);
+    let _exclusive = groups.lock();
     if let Some(reading) = read(maps, HashMap::from([(event.cgroup, event.container)])).first()
         && let Err(error) = UsageMaps::open(maps.directory()).and_then(|mut pinned| pinned.add(reading))
     {

@@ -5,11 +5,12 @@ mod unused;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
 use containerd_client::{services::v1 as api, tonic::Code};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_image::Declarations;
@@ -269,7 +270,7 @@ impl Images {
 
     /// Joins the running pull of this image, or starts one.
     fn begin(&self, name: &ImageName, home: &ImageHome) -> Pulling {
-        let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pulls = self.pulls.lock();
         let key = (name.to_string(), home.credentials().cloned());
         // A pull that is being cancelled cannot be joined.
         if let Some(known) = pulls.get(&key)
@@ -306,7 +307,7 @@ impl Images {
                 Ok(()) => images.note_use(&key.0).await,
                 Err(error) => Err(error),
             };
-            let mut pulls = images.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pulls = images.pulls.lock();
             // If this pull was cancelled, another one may have started since.
             if pulls.get(&key).is_some_and(|known| known.done.same_channel(&sender.subscribe())) {
                 pulls.remove(&key);
@@ -320,7 +321,7 @@ impl Images {
 
     /// Returns the semaphore that limits concurrent pulls from a registry.
     fn gate(&self, registry: &str) -> Arc<Semaphore> {
-        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gates = self.gates.lock();
         gates.retain(|_, gate| Arc::strong_count(gate) > 1);
         Arc::clone(gates.entry(registry.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(PARALLEL))))
     }

@@ -3,8 +3,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
+
+use parking_lot::Mutex;
 
 /// Locks by key. A lock exists as long as a caller holds it or waits for it. Cheap to clone.
 #[derive(Debug)]
@@ -33,7 +35,7 @@ impl<T> Default for Keyed<T> {
 impl<T: Default> Keyed<T> {
     /// Returns the lock of a key.
     pub fn slot(&self, key: &str) -> Arc<KeyLock<T>> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         if let Some(slot) = slots.get(key).and_then(Weak::upgrade) {
             return slot;
         }
@@ -59,6 +61,6 @@ mod tests {
         assert!(second.turn.try_lock().is_ok());
         drop((first, second, other));
         let _last = keyed.slot("c");
-        assert_eq!(keyed.0.lock().expect("no panic").len(), 1);
+        assert_eq!(keyed.0.lock().len(), 1);
     }
 }

@@ -1,9 +1,8 @@
 //! The transfer of a blob, as seen by the pulls that wait for it.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError, atomic::AtomicU64},
-};
+use std::{collections::BTreeSet, sync::atomic::AtomicU64};
+
+use parking_lot::Mutex;
 
 /// The transfer of a blob.
 #[derive(Debug, Default)]
@@ -19,21 +18,21 @@ pub(super) struct Transfer {
 impl Transfer {
     /// Whether a waiting pull would use another registry.
     pub(super) fn is_awaited_elsewhere(&self, host: &str) -> bool {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|other| other != host)
+        self.waiting.lock().iter().any(|other| other != host)
     }
 
     /// Whether this registry was too slow before and a waiting pull would use another one.
     pub(super) fn is_slow(&self, host: &str) -> bool {
-        self.slow.lock().unwrap_or_else(PoisonError::into_inner).contains(host) && self.is_awaited_elsewhere(host)
+        self.slow.lock().contains(host) && self.is_awaited_elsewhere(host)
     }
 
     /// Records that this registry is too slow.
     pub(super) fn add_slow(&self, host: &str) {
-        self.slow.lock().unwrap_or_else(PoisonError::into_inner).insert(host.to_owned());
+        self.slow.lock().insert(host.to_owned());
     }
 
     pub(super) fn wait<'a>(&'a self, host: &'a str) -> Waiting<'a> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(host.to_owned());
+        self.waiting.lock().push(host.to_owned());
         Waiting { transfer: self, host }
     }
 }
@@ -46,7 +45,7 @@ pub(super) struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.transfer.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.transfer.waiting.lock();
         if let Some(own) = waiting.iter().position(|host| host == self.host) {
             waiting.swap_remove(own);
         }

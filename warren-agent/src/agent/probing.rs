@@ -1,7 +1,8 @@
 //! Loads the eBPF probes. The agent also runs without them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_proto::v1;
 use warren_watchdog::vital;
@@ -97,7 +98,7 @@ pub(super) fn follow_kernel(
                     probes::settle_usage(&event, &maps, &groups);
                     maps.keep_sample(&event);
                     if let Some(exemplar) = handle_kernel_event(&board, &event) {
-                        groups.lock().unwrap_or_else(PoisonError::into_inner).add_exemplar(&event, exemplar);
+                        groups.lock().add_exemplar(&event, exemplar);
                     }
                 }
                 Some(event) = dns.recv() => report_dns(&event, &groups),

@@ -1,10 +1,8 @@
 //! Where the agent's measurements come from, and who gets them.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::SystemTime,
-};
+use std::{sync::Arc, time::SystemTime};
 
+use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_telemetry::{Dated, ProcessSource, Source, build::BuildInfo, otlp};
 use warren_watchdog::vital;

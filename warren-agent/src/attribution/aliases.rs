@@ -1,9 +1,8 @@
 //! The other names by which users and clients know a workload: those of its containers, and its published ports.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Listed, Workload};
 use crate::{
@@ -64,8 +63,7 @@ impl EngineAliases {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, BTreeMap<String, Workload>>> {
-        // Every change is a single insertion.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Workload;
@@ -31,7 +31,7 @@ impl History {
     }
 
     pub(super) fn add(&self, id: String, workload: Workload) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         names.retain(|(known, _)| *known != id);
         if names.len() == CAPACITY {
             names.pop_front();
@@ -40,7 +40,7 @@ impl History {
     }
 
     pub(super) fn get(&self, id: &str) -> Option<Workload> {
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.lock();
         names.iter().rfind(|(known, _)| known == id).map(|(_, workload)| workload.clone())
     }
 }

@@ -1,10 +1,6 @@
 //! Turns the engines' lists into the names and descriptions of workloads.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use warren_agent_ebpf::abi::container::flag;
@@ -53,14 +49,14 @@ impl Attribution {
             container.flags & flag::SEEDED != 0
                 || Duration::from_nanos(container.create_began_ns) + SHORT_LIFE < probes::monotonic_now()
         });
-        if !is_old && self.groups.lock().unwrap_or_else(PoisonError::into_inner).find(&workload.to_string()).is_none() {
+        if !is_old && self.groups.lock().find(&workload.to_string()).is_none() {
             workload.share_name();
         }
     }
 
     /// Takes over the attributes that earlier agents have saved.
     pub(super) fn load_descriptions(&self) {
-        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.lock();
         for group in groups.numbers() {
             let attributes = self.maps.attributes(group).unwrap_or_default();
             self.descriptions.insert(groups.name(group).to_owned(), Arc::new(Description { labels: None, attributes }));
@@ -69,7 +65,7 @@ impl Attribution {
 
     /// Saves the descriptions of the workloads that have counts, and forgets the others.
     pub(super) fn save_descriptions(&self) {
-        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.lock();
         self.descriptions.retain(|name| groups.find(name).is_some());
         groups.numbers().for_each(|group| self.save_description(&groups, group));
     }

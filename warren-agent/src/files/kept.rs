@@ -11,9 +11,10 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 use warren_spec::files::COPY_ID_PREFIX;
@@ -99,10 +100,6 @@ struct IndexedCopy {
 #[derive(Debug)]
 struct CopyFiles(PathBuf);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 // === impl KeptCopies ===
 
 impl KeptCopies {
@@ -112,13 +109,13 @@ impl KeptCopies {
         delete_abandoned(&copies.directory);
         for id in names(&copies.directory).filter(|name| !name.starts_with(STAGING_PREFIX)) {
             match IndexedCopy::load(copies.directory.join(&id)) {
-                Ok(copy) => drop(lock(&copies.index).insert(id, copy)),
+                Ok(copy) => drop(copies.index.lock().insert(id, copy)),
                 Err(error) => {
                     tracing::warn!(copy = id, %error, "cannot read a copy of project files; leaving it alone")
                 }
             }
         }
-        let users: BTreeSet<_> = lock(&copies.index).values().flat_map(|copy| copy.users.clone()).collect();
+        let users: BTreeSet<_> = copies.index.lock().values().flat_map(|copy| copy.users.clone()).collect();
         users.iter().filter(|user| !exists(user)).for_each(|gone| copies.release(gone));
         copies
     }
@@ -127,7 +124,7 @@ impl KeptCopies {
     pub(super) fn acquire(&self, request: &CopyRequest, blob: &Path) -> io::Result<PathBuf> {
         warren_durable::private_directory(&self.directory)?;
         let files = {
-            let mut index = lock(&self.index);
+            let mut index = self.index.lock();
             let usable = || index.iter().filter(|(_, copy)| !copy.is_discarded);
             let own = usable().find(|(_, copy)| copy.key == request.key);
             let found = own.or_else(|| usable().find(|(id, _)| Some(*id) == request.inherited.as_ref()));
@@ -139,18 +136,18 @@ impl KeptCopies {
             copy.users.insert(request.container.clone());
             Arc::clone(&copy.files)
         };
-        lock(&files).acquire(request, blob)
+        files.lock().acquire(request, blob)
     }
 
     /// Returns those of a container's copies that have been written to.
     pub(crate) fn written(&self, container: &str) -> Vec<WrittenCopy> {
-        let written = self.used_by(container).into_iter().filter(|(_, _, files)| lock(files).is_written());
-        written.map(|(id, key, files)| lock(&files).describe(id, key)).collect()
+        let written = self.used_by(container).into_iter().filter(|(_, _, files)| files.lock().is_written());
+        written.map(|(id, key, files)| files.lock().describe(id, key)).collect()
     }
 
     /// Returns the copies that are known to have been written to. Does not wait for those that are being changed.
     pub(crate) fn inventory(&self) -> Vec<v1::StoredCopy> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let written =
             index.iter().filter(|(id, copy)| !copy.is_discarded && self.directory.join(id).join(WRITTEN).exists());
         let describe = |(id, copy): (&String, &IndexedCopy)| {
@@ -164,12 +161,12 @@ impl KeptCopies {
     /// Passes on the writes of a container that has no process any more, and deletes the copies that have none.
     pub(super) fn release(&self, container: &str) {
         for (id, _, files) in self.used_by(container) {
-            let files = lock(&files);
+            let files = files.lock();
             let is_written = files.is_written();
             if let Err(error) = files.release(container) {
                 tracing::warn!(container, %error, "cannot pass on writes to project files; the next start tries again");
             }
-            if let Some(copy) = lock(&self.index).get_mut(&id) {
+            if let Some(copy) = self.index.lock().get_mut(&id) {
                 copy.users.remove(container);
                 copy.is_discarded |= copy.users.is_empty() && !is_written;
             }
@@ -179,27 +176,27 @@ impl KeptCopies {
 
     /// Gives a volume the files of the copy whose place it takes, unless it has got them before.
     pub(crate) fn fill_volume(&self, id: &str, volume: &Path) -> io::Result<()> {
-        let files = lock(&self.index).get(id).filter(|copy| !copy.is_discarded).map(|copy| Arc::clone(&copy.files));
-        files.map_or(Ok(()), |files| lock(&files).fill_volume(volume))
+        let files = self.index.lock().get(id).filter(|copy| !copy.is_discarded).map(|copy| Arc::clone(&copy.files));
+        files.map_or(Ok(()), |files| files.lock().fill_volume(volume))
     }
 
     /// Keeps new containers from these copies, and marks them for [`Self::delete_discarded`]. Does not block.
     pub(crate) fn discard(&self, ids: &[String]) {
-        lock(&self.index).iter_mut().for_each(|(id, copy)| copy.is_discarded |= ids.contains(id));
+        self.index.lock().iter_mut().for_each(|(id, copy)| copy.is_discarded |= ids.contains(id));
     }
 
     pub(crate) fn delete_discarded(&self) {
         let unused: Vec<_> =
-            lock(&self.index).extract_if(.., |_, copy| copy.is_discarded && copy.users.is_empty()).collect();
+            self.index.lock().extract_if(.., |_, copy| copy.is_discarded && copy.users.is_empty()).collect();
         for (id, copy) in unused {
-            if let Err(error) = lock(&copy.files).delete() {
+            if let Err(error) = copy.files.lock().delete() {
                 tracing::warn!(copy = id, %error, "project files could not be deleted");
             }
         }
     }
 
     fn used_by(&self, container: &str) -> Vec<(String, CopyKey, Arc<Mutex<CopyFiles>>)> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let own = index.iter().filter(|(_, copy)| copy.users.contains(container));
         own.map(|(id, copy)| (id.clone(), copy.key.clone(), Arc::clone(&copy.files))).collect()
     }

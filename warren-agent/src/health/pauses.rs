@@ -1,12 +1,9 @@
 //! The stacks in which a backup pauses containers. Failed checks do not count meanwhile: neither theirs, nor those of the
 //! services that call them.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use warren_spec::Stack;
 
 /// Cheap to clone.
@@ -37,7 +34,7 @@ impl Pauses {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Stack, StackPauses>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,10 +7,12 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     process::ExitCode,
-    sync::{Mutex, PoisonError, mpsc},
+    sync::mpsc,
     thread,
     time::{Duration, SystemTime},
 };
+
+use parking_lot::Mutex;
 
 use super::{LOST, Owner, entries, index::Index, lost};
 use crate::{cgroup, lease::LeaseGuard};
@@ -41,7 +43,7 @@ pub fn write(argument: &str) -> ExitCode {
     let open = |descriptor| File::open(format!("/proc/self/fd/{descriptor}"));
     let (Ok(stdout), Ok(stderr)) = (open(3), open(4)) else { return ExitCode::FAILURE };
     let (copied, copying) = mpsc::channel::<()>();
-    let directory = &rotating.lock().unwrap_or_else(PoisonError::into_inner).directory.clone();
+    let directory = &rotating.lock().directory.clone();
     thread::scope(|scope| {
         scope.spawn(|| guard(directory, &rotating, copying));
         for (file, stream) in [(stdout, "stdout"), (stderr, "stderr")] {
@@ -80,7 +82,7 @@ fn guard(directory: &Path, log: &Mutex<Rotating>, copying: mpsc::Receiver<()>) {
             Some(guarded) if guarded.kill_if_overdue() => {
                 let time = prost_types::Timestamp::from(SystemTime::now());
                 let notice = format!("{time} stderr F [warren: killed: its lease has expired]\n");
-                log.lock().unwrap_or_else(PoisonError::into_inner).write(notice.as_bytes());
+                log.lock().write(notice.as_bytes());
                 return;
             }
             None if checks > STARTS_WITHIN => return,
@@ -115,7 +117,7 @@ fn copy(from: File, stream: &str, to: &Mutex<Rotating>) {
         let mut entry = format!("{time} {stream} {} ", if whole { 'F' } else { 'P' }).into_bytes();
         entry.extend_from_slice(&line);
         entry.push(b'\n');
-        to.lock().unwrap_or_else(PoisonError::into_inner).write(&entry);
+        to.lock().write(&entry);
     }
 }
 

@@ -5,12 +5,13 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -179,13 +180,11 @@ impl Managers {
     }
 
     fn round(&self) -> MutexGuard<'_, Round> {
-        // No change can leave it inconsistent.
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
+        self.round.lock()
     }
 
     fn leader(&self) -> MutexGuard<'_, Leader> {
-        // No change can leave it inconsistent.
-        self.leader.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leader.lock()
     }
 
     /// Gets a certificate from the manager behind the socket. It replaces an earlier one, which may have expired, or be

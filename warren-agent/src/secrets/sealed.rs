@@ -11,9 +11,9 @@ mod tpm;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use prost::Message as _;
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -112,7 +112,7 @@ impl Sealed {
 
     /// Removes the stored secrets, but not their key.
     pub(super) fn clear(&self) {
-        let mut cleared = self.cleared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cleared = self.cleared.lock();
         // The file may not exist.
         let _ = fs::remove_file(&self.file);
         *cleared = true;
@@ -120,7 +120,7 @@ impl Sealed {
 
     /// Whether the stored secrets were removed, and none have been stored since.
     pub(super) fn is_cleared(&self) -> bool {
-        *self.cleared.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.cleared.lock()
     }
 
     /// Returns the secrets that were stored last; none if there is no file.
@@ -141,7 +141,7 @@ impl Sealed {
     /// Stores the secrets that `current` returns. It is called with the lock held, so that the last call stores the
     /// latest values.
     pub(super) fn store(&self, current: impl FnOnce() -> Vec<SecretValue>) -> io::Result<()> {
-        let mut cleared = self.cleared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cleared = self.cleared.lock();
         let values = v1::Assignments { secrets: current(), ..Default::default() };
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce)?;

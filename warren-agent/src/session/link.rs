@@ -1,6 +1,8 @@
 //! Whether the agent has a session with a manager, for the readiness check.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Whether there is a session, for the readiness check. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +20,7 @@ impl SessionStatus {
     }
 
     fn set(&self, problem: Option<String>) {
-        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+        *self.problem.lock() = problem;
     }
 
     pub(super) fn up(&self) {
@@ -35,6 +37,6 @@ impl SessionStatus {
     ///
     /// The reason why there is none.
     pub fn check(&self) -> Result<(), String> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone().map_or(Ok(()), Err)
+        self.problem.lock().clone().map_or(Ok(()), Err)
     }
 }

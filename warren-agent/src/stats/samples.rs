@@ -1,11 +1,8 @@
 //! Sends the leader counts by container, from which it judges deployments.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -80,7 +77,7 @@ impl Sampler {
         let network = self.network.clone();
         let kernel = tokio::task::spawn_blocking(move || {
             let Some((maps, groups)) = probes else { return BTreeMap::new() };
-            let find = |name: &String| groups.lock().unwrap_or_else(PoisonError::into_inner).find(name);
+            let find = |name: &String| groups.lock().find(name);
             let mut samples = maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>());
             for (id, sample) in samples.iter_mut().filter(|_| is_for_drain) {
                 if let Some(served) = sample.served.as_mut().filter(|served| served.open_connections == 0) {

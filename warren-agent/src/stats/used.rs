@@ -3,10 +3,11 @@
 use std::{
     collections::HashMap,
     fs,
-    sync::{Mutex, Once, PoisonError},
+    sync::Once,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use warren_telemetry::{Measurement, Series, Source};
 
 use crate::{
@@ -57,7 +58,7 @@ impl Used {
     }
 
     fn begin(&self, found: Vec<(RunningContainer, Usage)>, now: Instant) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         for (container, usage) in found {
             let slot = (container.metric_name, container.slot);
             let spent =
@@ -79,8 +80,7 @@ impl Used {
     }
 
     fn series(&self, found: Vec<(RunningContainer, Usage)>, now: Instant) -> Vec<Series> {
-        // Every change is one addition: a panic loses at most one reading.
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let mut memory = HashMap::<Slot, Option<(u64, u64)>>::new();
         for (container, usage) in found {
             let slot = (container.metric_name, container.slot);

@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_proto::v1;
@@ -65,8 +66,7 @@ pub struct Board {
 
 impl Board {
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        // Every change is one insertion or removal: a panic leaves the board consistent.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Records the service and slot of a container.

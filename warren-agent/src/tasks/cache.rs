@@ -3,9 +3,10 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
@@ -134,7 +135,7 @@ impl Cache {
     pub fn store(&self, id: &str, current: impl FnOnce() -> CachedContainer) {
         let path = self.path(id);
         let turn = &self.turns[usize::from(id.bytes().last().unwrap_or_default()) % self.turns.len()];
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = turn.lock();
         let written = current().encode().and_then(|bytes| warren_durable::exchange(&path, &bytes));
         if let Err(error) = written {
             tracing::warn!(path = %path.display(), %error, "cannot save the assignment and status of a container");

@@ -3,10 +3,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::task::block_in_place;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_agent_ebpf::abi::{container::flag, group};
@@ -133,7 +134,7 @@ struct ProbeRegistrar(Arc<Maps>, Arc<Mutex<Groups>>);
 
 impl Registrar for ProbeRegistrar {
     fn register(&self, id: &str, service: &str, stop_signal: u32, ports: &[u16]) {
-        let mut groups = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.1.lock();
         // The mask of stop signals that is passed to `register` below need not include SIGKILL: the kernel programs
         // always treat it as a stop signal.
         let group = groups.number(&self.0, service).unwrap_or_else(|error| {
@@ -265,8 +266,7 @@ impl Supervisor {
             self.shared.images.keep(message.kept_images.unwrap_or_default().names);
         }
         if complete || message.kept_roots.is_some() {
-            *self.shared.kept_roots.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(message.kept_roots.unwrap_or_default().ids);
+            *self.shared.kept_roots.lock() = Some(message.kept_roots.unwrap_or_default().ids);
             tokio::spawn(Arc::clone(&self.shared).remove_unneeded_roots());
         }
         self.remove_all(&message.removed);
@@ -575,7 +575,7 @@ fn beginning(found: Option<&FoundContainer>, cached: Option<&v1::ContainerStatus
 
 /// Registers running containers that are missing in the probes' maps, so that their stops are timed.
 pub(crate) fn seed(host: &HostPaths, maps: &Maps, groups: &Mutex<Groups>, found: &[FoundContainer]) {
-    let mut groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut groups = groups.lock();
     for container in found {
         let Some((TaskState::Running, pid)) = container.task else { continue };
         let Some(cgroup) = host.cgroup_of(pid) else { continue };

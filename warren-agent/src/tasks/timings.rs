@@ -3,10 +3,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use warren_histogram::Histogram;
 use warren_telemetry::{Exemplar, Exemplars, Exponential, Measurement, Series, Source};
 
@@ -129,7 +129,7 @@ impl Timings {
     }
 
     fn record(&self, change: impl FnOnce(&mut Recorded)) {
-        change(&mut self.recorded.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.recorded.lock());
     }
 
     /// Records that a container exists, which keeps the series of its service.
@@ -199,7 +199,7 @@ impl Timings {
 
 impl Source for Timings {
     fn collect(&self) -> Vec<Series> {
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.recorded.lock();
         recorded.forget_unused(Instant::now());
         let mut series = Vec::new();
         for (phase, durations) in &recorded.phases {

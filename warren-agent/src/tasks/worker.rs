@@ -14,10 +14,11 @@ pub(super) use watch::LOST;
 use std::{
     collections::HashMap,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument as _, Span};
@@ -159,7 +160,7 @@ impl Shared {
     /// Removes the root file systems that no restart will take over.
     pub(super) async fn remove_unneeded_roots(self: Arc<Self>) {
         let is_needed = |root: &str| {
-            let kept = self.kept_roots.lock().unwrap_or_else(PoisonError::into_inner);
+            let kept = self.kept_roots.lock();
             kept.as_ref().is_none_or(|kept| kept.iter().any(|id| id == root)) || self.writers.has_root(root)
         };
         if let Err(error) = self.containerd.remove_roots(is_needed).await {
@@ -434,8 +435,7 @@ impl Worker {
         );
         self.shared.timings.phase(&self.metric_name(), phase, took, exemplar);
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        // Every change sets a single field, so a panic leaves the value consistent.
-        let mut timing = self.took.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timing = self.took.lock();
         match phase {
             RuntimePhase::Pull => timing.pull_nanos = nanos,
             RuntimePhase::Unpack => timing.unpack_nanos = nanos,
@@ -586,7 +586,7 @@ impl Worker {
             (Phase::Starting, None) => (ContainerState::Starting, String::new()),
             (_, None) => (ContainerState::Running, String::new()),
         };
-        let took = *self.took.lock().unwrap_or_else(PoisonError::into_inner);
+        let took = *self.took.lock();
         self.note(|status| {
             // If the container was found running, the durations from before the agent's restart are kept.
             if took != v1::Timing::default() {

@@ -7,10 +7,10 @@ use std::{
     io,
     os::unix::fs::MetadataExt as _,
     path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::{
     fs::{Dir, Mode, OFlags, ResolveFlags, open, openat2},
     io::Errno,
@@ -51,7 +51,7 @@ impl Volumes {
     /// Measures the volumes whose size is missing or expired, unless another thread is doing so. Returns whether it
     /// measured any. May block for minutes.
     pub(crate) fn refresh_sizes(&self, now: Instant) -> bool {
-        let Ok(_measuring) = self.size_cache.measuring.try_lock() else { return false };
+        let Some(_measuring) = self.size_cache.measuring.try_lock() else { return false };
         let present = self.inventory().unwrap_or_default();
         self.cached_sizes().retain(|id, _| present.contains_key(id));
 
@@ -78,7 +78,7 @@ impl Volumes {
     }
 
     fn cached_sizes(&self) -> MutexGuard<'_, BTreeMap<String, CachedSize>> {
-        self.size_cache.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+        self.size_cache.by_id.lock()
     }
 }
 

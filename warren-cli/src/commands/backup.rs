@@ -8,7 +8,6 @@ mod restore;
 use std::time::Instant;
 
 use clap::Subcommand;
-use tonic::Status;
 use warren_proto::v1::{self, BackupState};
 
 use crate::{
@@ -22,7 +21,6 @@ use crate::{
         display::Display,
     },
 };
-
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -97,7 +95,6 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     }
 }
 
-
 async fn start(client: &ClientArguments, waits: bool, keep_all: bool) -> Result<(), Error> {
     let request = v1::StartBackupRequest { stack: given_stack(client), keep_all };
     let id = client.backups().await?.start_backup(request).await?.into_inner().id;
@@ -169,4 +166,3 @@ fn warn_of_uncovered(list: &v1::ListBackupsResponse) {
 fn given_stack(client: &ClientArguments) -> String {
     client.given_stack().map(ToString::to_string).unwrap_or_default()
 }
-

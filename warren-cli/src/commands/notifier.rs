@@ -18,7 +18,6 @@ use crate::{
 /// Maximum size of a file with a URL, in bytes.
 const MAX_URL_FILE: usize = 16 << 10;
 
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a notifier.
@@ -111,7 +110,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let mut outcomes = Vec::new();
             for notifier in notifiers {
                 let request = v1::DeleteNotifierRequest { notifier: notifier.clone(), request_id: request_id() };
-                outcomes.push(api.delete_notifier(request).await.map(|_| say!("{notifier} removed")).map_err(Error::from));
+                outcomes
+                    .push(api.delete_notifier(request).await.map(|_| say!("{notifier} removed")).map_err(Error::from));
             }
             return Error::all(outcomes);
         }

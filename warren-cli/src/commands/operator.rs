@@ -17,7 +17,6 @@ use crate::{
 };
 use grant::GrantedRole;
 
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create an operator, and print the command to log in with.
@@ -147,8 +146,6 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     }
     Ok(())
 }
-
-
 
 async fn create(arguments: CreateOperator, client: &ClientArguments) -> Result<(), Error> {
     let CreateOperator { name, role, stacks: TypedStacks(stacks), lifetime, expires_in, reusable, format } = arguments;

@@ -10,9 +10,12 @@ use std::collections::BTreeMap;
 use clap::Args;
 use futures::{FutureExt as _, future::join_all};
 use serde::Serialize;
-use tonic::{Code, Status};
+use tonic::Code;
 use warren_findings::text::Detail;
-use warren_proto::{details::Missing, v1::{self, NodeStatus}};
+use warren_proto::{
+    details::Missing,
+    v1::{self, NodeStatus},
+};
 use warren_spec::Stack;
 
 use self::{state::Condition, timeline::Step};

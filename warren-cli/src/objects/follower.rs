@@ -5,7 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::FutureExt as _;
 use tonic::Streaming;
 use warren_proto::v1::{self, WatchContainersResponse, watch_containers_response::Change};
 
@@ -37,7 +36,6 @@ impl Follower {
         let Ok(message) = tokio::time::timeout_at(until.into(), self.changes.message()).await else { return Ok(()) };
         self.apply(message?)
     }
-
 
     fn apply(&mut self, message: Option<WatchContainersResponse>) -> Result<(), Error> {
         match message.and_then(|message| message.change) {

@@ -1,6 +1,5 @@
 //! Pushed images.
 
-use tonic::{Code, Status};
 use warren_proto::v1;
 use warren_spec::{ImageName, InvalidImageName};
 
@@ -22,4 +21,3 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::PushedImage
     })
     .await
 }
-

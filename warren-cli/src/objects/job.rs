@@ -2,7 +2,7 @@
 
 use warren_proto::v1;
 
-use super::{request_id};
+use super::request_id;
 use crate::{
     client::{ClientArguments, all_pages, qualified},
     error::Error,

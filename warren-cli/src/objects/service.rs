@@ -9,11 +9,7 @@ use crate::{
 };
 
 pub(crate) async fn get(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
-    ask(client, v1::GetServiceRequest { service: client.qualify(service), applied: false }).await
-}
-
-
-async fn ask(client: &ClientArguments, request: v1::GetServiceRequest) -> Result<v1::Service, Error> {
+    let request = v1::GetServiceRequest { service: client.qualify(service), applied: false };
     Ok(client.services().await?.get_service(request).await?.into_inner().service.unwrap_or_default())
 }
 
@@ -60,7 +56,7 @@ pub(crate) fn port(port: &v1::Port) -> String {
 
 /// Returns the request that replaces the spec of a service, unless that has changed since `known` was read.
 pub(crate) fn update_request(known: &v1::Service, spec: v1::ServiceSpec) -> v1::UpdateServiceRequest {
-    // What was read is written back whole, so only a removed field needs its schema stated.
+    // The manager keeps the fields of later schemas that a request lacks. This one may remove any that `known` has.
     let (schema, _) = fields::since(&known.spec.clone().unwrap_or_default());
     v1::UpdateServiceRequest {
         service: known.id.clone(),

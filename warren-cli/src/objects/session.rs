@@ -1,18 +1,11 @@
 //! Sessions, and the settings of single sign-on.
 
-use tonic::Status;
 use warren_proto::v1;
 
 use crate::{client::ClientArguments, error::Error};
 
-
 pub(crate) async fn settings(client: &ClientArguments) -> Result<v1::GetSignInSettingsResponse, Error> {
-    Ok(client
-        .sign_in()
-        .await?
-        .get_sign_in_settings(v1::GetSignInSettingsRequest {})
-        .await?
-        .into_inner())
+    Ok(client.sign_in().await?.get_sign_in_settings(v1::GetSignInSettingsRequest {}).await?.into_inner())
 }
 
 pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Session>, Error> {

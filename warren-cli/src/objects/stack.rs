@@ -1,13 +1,11 @@
 //! Stacks.
 
-use tonic::{Code, Status};
 use warren_proto::v1;
 
 use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
 };
-
 
 /// Fetches the client's stack.
 pub(crate) async fn get(client: &ClientArguments) -> Result<v1::Stack, Error> {

@@ -117,7 +117,6 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     failed
 }
 
-
 async fn warn_of_silent_nodes(client: &ClientArguments, of: &Of) -> Result<(), Error> {
     let services = match of {
         Of::Container(_) => Vec::new(),

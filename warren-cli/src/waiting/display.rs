@@ -3,9 +3,10 @@
 use std::{
     collections::BTreeMap,
     io::{IsTerminal as _, Write as _},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::output::printable;
 
@@ -63,7 +64,7 @@ impl Display {
     }
 
     fn progress(&self) -> MutexGuard<'_, WaitProgress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 }
 

@@ -8,7 +8,6 @@ use std::{
 
 use futures::future::join_all;
 use tokio::sync::Mutex;
-use tonic::Code;
 use warren_proto::v1::{self, RolloutState, deployments_client::DeploymentsClient, service_spec::Mode};
 use warren_rollout::{
     container, failure_action,
@@ -213,7 +212,7 @@ impl Waiter<'_> {
                 return Some(rollout);
             }
             self.display.show(name, format!("{}/{} (rolling back)", rollout.ready, rollout.desired));
-            let Ok(next) = self.rollout(asked, rollback.to_revision, &mut None).await else { return Some(rollout) };
+            let Ok(next) = self.rollout(asked, rollback.to_revision).await else { return Some(rollout) };
             let is_overdue = rollback.verdict.as_ref().is_some_and(|it| it.outcome() == v1::VerdictOutcome::Worse);
             has_failed = is_overdue || next.failed.is_some() || next.state() != RolloutState::Progressing;
             rollout = next;
@@ -221,11 +220,7 @@ impl Waiter<'_> {
     }
 
     /// Returns the next report on a rollout.
-    async fn rollout(
-        &self,
-        service: &v1::Service,
-        revision: u64,
-    ) -> Result<v1::Rollout, Error> {
+    async fn rollout(&self, service: &v1::Service, revision: u64) -> Result<v1::Rollout, Error> {
         let wait = self.interval.min(self.time_left());
         let request = v1::GetRolloutRequest {
             service: service.id.clone(),

@@ -238,7 +238,6 @@ impl<'a> ServiceRound<'a> {
         ScalingStep { service: self.service.id.clone(), version, phase, replicas, refusal, why, at: self.observed.now }
     }
 
-
     fn idle_after(&self) -> Duration {
         let stated = self.service.spec.autoscale.and_then(|autoscale| autoscale.idle_after);
         stated.as_ref().map_or(Duration::MAX, duration)

@@ -11,8 +11,8 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Change, Container, ContainerState, JobChange, Run, RunOutcome, Service, State, clock::Timestamp,
-    duration, ids::NodeId,
+    Change, Container, ContainerState, JobChange, Run, RunOutcome, Service, State, clock::Timestamp, duration,
+    ids::NodeId,
 };
 use warren_proto::v1::{self, JobRunState, MissedRunPolicy, OverlapPolicy};
 use warren_rollout::restart;
@@ -194,8 +194,7 @@ impl JobPlanner<'_> {
     fn has_succeeded_late(&self, run: &Run) -> bool {
         let deadline = self.config.deadline.as_ref().map(|limit| run.created_at.after(duration(limit)));
         let was_in_time = |attempt: &Arc<Container>| !run.deadline_exceeded || attempt.status.finished_at <= deadline;
-        run.state == JobRunState::Failed
-            && self.completed(run).is_some_and(was_in_time)
+        run.state == JobRunState::Failed && self.completed(run).is_some_and(was_in_time)
     }
 
     /// Returns what follows from a run's last attempt.

@@ -16,10 +16,11 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use warren_manager_state::{
     Amounts, Availability, Container, ContainerState, Mode, Node, Revision, State, Volume,
     clock::Timestamp,
@@ -90,7 +91,7 @@ impl Explanations {
 
     /// Adds the explanations of a scheduling round.
     pub fn add(&self, new: BTreeMap<(ServiceId, u64), String>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.len() > Self::REMEMBERED {
             known.clear();
         }
@@ -100,7 +101,7 @@ impl Explanations {
     /// Returns the latest explanation for a container's service and revision, if it is still kept.
     pub fn of(&self, container: &Container) -> Option<String> {
         let key = (container.service.clone(), container.revision.number);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()
+        self.0.lock().get(&key).cloned()
     }
 }
 

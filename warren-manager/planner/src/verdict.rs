@@ -64,11 +64,9 @@ mod tests;
 mod traffic;
 mod wording;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use warren_manager_state::{
     Baseline, Container, Deployment, State,
     clock::Timestamp,
@@ -212,7 +210,6 @@ impl Verdicts {
         services.filter_map(|id| Some(state.service(id)?.qualified_name())).collect()
     }
 
-
     /// Replaces the complaints of the [observed services](Self::observed_services).
     pub fn set_complaints(&self, state: &State, complaints: &[Complaint], now: Timestamp) {
         let mut all = self.lock();
@@ -232,7 +229,6 @@ impl Verdicts {
             }
         }
     }
-
 
     /// Ignores the samples of a stack's deployments until a time, because a backup pauses one of its services.
     pub fn suspend(&self, state: &State, stack: &Stack, until: Timestamp) {
@@ -284,8 +280,7 @@ impl Verdicts {
     }
 
     fn lock(&self) -> MutexGuard<'_, EvidenceByService> {
-        // A panic loses counts, and missing counts decide nothing.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

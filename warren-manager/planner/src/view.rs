@@ -3,8 +3,8 @@
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Availability, Change, Constraint, Container, Desired, Mode, Node, SCHEMA_21, Service, State,
-    duration, ids::NodeId, writable_copies,
+    Availability, Change, Constraint, Container, Desired, Mode, Node, SCHEMA_21, Service, State, duration, ids::NodeId,
+    writable_copies,
 };
 use warren_proto::v1::{DeploymentPhase, Mount, MountType, ScalingPhase};
 
@@ -61,7 +61,6 @@ impl<'a> ServiceView<'a> {
             && is_eligible(node, &self.service.spec.constraints)
             && self.volumes_at.iter().all(|at| **at == node.id)
     }
-
 
     fn is_taken_somewhere(&self) -> bool {
         *self.taken_somewhere.get_or_init(|| self.state.nodes().any(|node| self.accepts_container(node)))

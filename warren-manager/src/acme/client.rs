@@ -1,16 +1,11 @@
 //! Sends requests to the ACME server, and remembers how long it asks to wait when it refuses one.
 
-use std::{
-    error,
-    path::Path,
-    pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{error, path::Path, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use parking_lot::Mutex;
 use reqwest::Body;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use warren_certificate::Trust;
@@ -32,11 +27,11 @@ pub(super) struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
 impl RetryAfter {
     /// Returns the time, and forgets it.
     pub(super) fn take(&self) -> Option<Timestamp> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 
     fn set(&self, until: Timestamp) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        *self.0.lock() = Some(until);
     }
 }
 

@@ -1,12 +1,8 @@
 //! Resolves image tags to digests when a service is created or changed, so that all its containers run the same image.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Mutex as AsyncMutex, time::Instant};
 use warren_image::Declarations;
 use warren_registry::{Credentials, Error, Polled, Registries};
@@ -102,8 +98,7 @@ impl RegistryResolver {
     }
 
     fn slow(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        // Every change is a single insertion or removal, so a panic leaves the map consistent.
-        self.slow.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slow.lock()
     }
 
     /// Whether a registry has timed out recently.

@@ -1,11 +1,8 @@
 //! Which position of the network directory each node has applied.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::directory::{Followed, Position};
@@ -84,8 +81,7 @@ impl Confirmations {
     }
 
     fn nodes(&self) -> MutexGuard<'_, HashMap<NodeId, Confirmation>> {
-        // Every change is a single insertion or assignment, so a panic leaves the map consistent.
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     pub(crate) fn opened(&self, node: &NodeId, session: SessionNumber) {

@@ -26,9 +26,7 @@ use crate::{
     control::liveness::Liveness,
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::{ipv6_for_ports, text},
-    state::{
-        Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_21, Service, State,
-    },
+    state::{Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, SCHEMA_21, Service, State},
     store::Store,
 };
 

@@ -22,7 +22,9 @@ const MAX_ID: usize = 64;
 /// Refuses an agent from before the latest release. Its containers keep running, as without a manager.
 pub(super) fn check_version(hello: &v1::Hello) -> Result<(), Status> {
     if hello.schema < OLDEST_RUNNING_SCHEMA {
-        return Err(Status::failed_precondition("this agent is from before 0.3.0: upgrade it to the managers' version"));
+        return Err(Status::failed_precondition(
+            "this agent is from before 0.3.0: upgrade it to the managers' version",
+        ));
     }
     Ok(())
 }

@@ -1,12 +1,8 @@
 //! Rate limits, implemented as token buckets.
 
-use std::{
-    collections::HashMap,
-    hash::Hash,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A rate limit: `burst` times at once, then once per `pause`.
@@ -87,8 +83,7 @@ impl<K: Clone + Eq + Hash> RateLimits<K> {
 
     /// Whether this key is within its rate limit. If so, takes one of its tokens.
     pub(crate) fn allows(&self, whose: &K) -> bool {
-        // Every change leaves the map consistent, so it can be used after a panic.
-        let mut each = self.each.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut each = self.each.lock();
         if each.of.len() >= each.tidy_at {
             each.of.retain(|_, allowance| !allowance.is_whole());
             each.tidy_at = TIDY.max(each.of.len() * 2);
@@ -124,7 +119,7 @@ mod tests {
         }
         tokio::time::advance(Duration::from_secs(10)).await;
         assert!(paces.allows(&TIDY));
-        assert_eq!(paces.each.lock().expect("whole").of.len(), 1);
+        assert_eq!(paces.each.lock().of.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]

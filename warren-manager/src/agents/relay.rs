@@ -1,12 +1,9 @@
 //! Relays requests about a node's containers (logs, statistics, exec) and volumes to the node's agent. The request is
 //! sent over the agent's session; the agent answers with a call of its own.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
@@ -40,7 +37,6 @@ pub(crate) struct TransferCall {
     pub(crate) to: Answers<v1::ServeTransferResponse>,
 }
 
-
 /// A request that waits for its agent's answer.
 #[derive(Debug)]
 struct PendingRequest<T, B> {
@@ -63,21 +59,16 @@ impl<T, B> Default for Waiting<T, B> {
 
 impl<T, B> Waiting<T, B> {
     fn take(&self, id: &str) -> Option<PendingRequest<T, B>> {
-        lock(&self.0).remove(id)
+        self.0.lock().remove(id)
     }
 
     /// Removes and returns a pending request if it was sent to the calling agent's node.
     fn take_by(&self, caller: &Caller, id: &str) -> Option<PendingRequest<T, B>> {
-        let mut waiting = lock(&self.0);
+        let mut waiting = self.0.lock();
         let request = waiting.get(id)?;
         caller.check_node(&request.node).ok()?;
         waiting.remove(id)
     }
-}
-
-/// Locks a mutex. Every change is a single insertion or removal, so a panic leaves the map consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug, Default)]
@@ -96,12 +87,12 @@ pub(crate) struct Relay(Arc<RelayState>);
 impl Relay {
     /// Sets a node's session. Returns the earlier one if it has not ended.
     pub(super) fn opened(&self, node: &NodeId, session: Session) -> Option<Session> {
-        lock(&self.0.sessions).insert(node.clone(), session)
+        self.0.sessions.lock().insert(node.clone(), session)
     }
 
     /// Removes a session that has ended, so that its stream ends. The node's newer session, if any, is kept.
     pub(super) fn closed(&self, node: &NodeId, session: &Session) {
-        let mut sessions = lock(&self.0.sessions);
+        let mut sessions = self.0.sessions.lock();
         if sessions.get(node).is_some_and(|known| known.same_channel(session)) {
             sessions.remove(node);
         }
@@ -117,7 +108,7 @@ impl Relay {
             if liveness.health(node) == Health::Down {
                 return Err(Status::unavailable("the node is down"));
             }
-            if lock(&self.0.sessions).contains_key(node) {
+            if self.0.sessions.lock().contains_key(node) {
                 return Ok(());
             }
             if liveness.leads_for() >= RECONNECT_TIME {
@@ -128,7 +119,7 @@ impl Relay {
     }
 
     async fn send(&self, node: &NodeId, request: Message) -> Option<()> {
-        let session = lock(&self.0.sessions).get(node).cloned();
+        let session = self.0.sessions.lock().get(node).cloned();
         session?.send(Ok(v1::ManagerMessage { message: Some(request) })).await.ok()
     }
 
@@ -142,7 +133,7 @@ impl Relay {
         extra: B,
     ) -> Result<Answered<T>, Status> {
         let (answers, receiver) = mpsc::channel(QUEUE_LENGTH);
-        lock(&waiting(&self.0).0).insert(id.clone(), PendingRequest { node: node.clone(), answers, extra });
+        waiting(&self.0).0.lock().insert(id.clone(), PendingRequest { node: node.clone(), answers, extra });
         if self.send(node, request).await.is_none() {
             waiting(&self.0).take(&id);
             return Err(not_connected());

@@ -1,13 +1,9 @@
 //! Batches status reports, so that the statuses of many containers become one Raft log entry.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1;
@@ -59,7 +55,7 @@ impl Reports {
     pub(super) fn add(&self, node: &NodeId, report: v1::StatusReport, clock_shift: i64) -> Result<(), String> {
         let state = self.store.view();
         let mut refused = Ok(());
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         for reported in report.statuses {
             let id = ContainerId::from(reported.container_id);
             // The container may have been deleted.
@@ -98,7 +94,7 @@ async fn write(store: Store, pending: Arc<Mutex<Pending>>, changed: Arc<Notify>)
             () = changed.notified() => {}
             () = tokio::time::sleep(LATER), if some_later => {}
         }
-        let mut taken = std::mem::take(&mut *pending.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut taken = std::mem::take(&mut *pending.lock());
         let later = too_often(&store.view(), &mut taken, &paces);
         some_later = !later.is_empty();
         put_back(&pending, later);
@@ -165,7 +161,7 @@ fn too_often(state: &State, taken: &mut Pending, paces: &RateLimits<ContainerId>
 
 /// Makes statuses pending again, unless newer ones have been reported since.
 fn put_back(pending: &Mutex<Pending>, taken: Pending) {
-    let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut pending = pending.lock();
     for (whose, status) in taken {
         pending.entry(whose).or_insert(status);
     }

@@ -2,10 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
@@ -68,8 +69,7 @@ impl ScalingInbox {
     }
 
     fn notes(&self) -> MutexGuard<'_, Notes> {
-        // Every change is one call, so a panic leaves them consistent.
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     pub(super) fn add_load(&self, node: &NodeId, report: v1::LoadReport) {

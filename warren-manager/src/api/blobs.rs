@@ -16,7 +16,7 @@ use crate::{
     caller::Caller,
     ids::NodeId,
     messages::validate::Invalid,
-    state::{Digest},
+    state::Digest,
     store::quorum_ok,
 };
 use download::BlobStream;
@@ -130,7 +130,6 @@ impl blobs_server::Blobs for Blobs {
         download::respond(file, request.get_ref().offset, permit).await
     }
 }
-
 
 /// Parses the field `digest` of a request.
 pub(super) fn parse_digest(text: &str) -> Result<Digest, Error> {

@@ -10,11 +10,7 @@ use warren_proto::v1::{self, images_server};
 use warren_registry::{Credentials, Error as RegistryError};
 use warren_spec::{ImageName, Reference};
 
-use super::{
-    Context, Error,
-    blobs::{parse_digest},
-    pages::page,
-};
+use super::{Context, Error, blobs::parse_digest, pages::page};
 use crate::{
     admission::{digests::MAX_WAIT_INSPECTION, images::stored_login},
     blobs::{

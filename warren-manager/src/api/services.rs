@@ -160,14 +160,12 @@ impl services_server::Services for Services {
         Ok(Response::new(self.update(request.into_inner()).await?))
     }
 
-
     async fn rebalance_service(
         &self,
         request: Request<v1::RebalanceServiceRequest>,
     ) -> Result<Response<v1::RebalanceServiceResponse>, Status> {
         Ok(Response::new(rebalance::run(&self.0, request.into_inner()).await?))
     }
-
 
     async fn delete_service(
         &self,

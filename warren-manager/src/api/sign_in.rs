@@ -13,9 +13,8 @@ use super::{Context, Error};
 use crate::{
     access::signing,
     caller::Caller,
-    messages::validate::Invalid,
     sso::provider::ProviderClient,
-    state::{Change, IdentityProvider, SESSION_PREFIX, SessionChange, State},
+    state::{Change, IdentityProvider, SESSION_PREFIX, SessionChange},
 };
 
 #[derive(Debug)]
@@ -28,7 +27,6 @@ impl SignInApi {
     pub(super) fn new(context: Context) -> Self {
         Self { opener: Opener::new(context.clone()), context }
     }
-
 
     async fn commit(&self, changes: impl IntoIterator<Item = SessionChange>) -> Result<(), Error> {
         self.context.commit_once(String::new(), changes.into_iter().map(Change::Session).collect()).await

@@ -144,7 +144,6 @@ impl WrittenMount {
         self.mount.node_id.as_str().into()
     }
 
-
     pub(super) fn has_writer(&self, service: &Service) -> bool {
         self.services.iter().any(|writer| writer.id == service.id)
     }

@@ -13,7 +13,7 @@ use super::{Backups, RunningOperation, groups::VolumeGroup};
 use crate::{
     control::liveness::Health,
     ids::ContainerId,
-    state::{Change, Container, Node, TransferStep},
+    state::{Change, Container, Node},
     transfers::link::AgentLink,
 };
 
@@ -25,7 +25,7 @@ const RESTART: Duration = Duration::from_secs(120);
 const CONFIRMATION: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 
-/// A group whose services may be paused or stopped. Dropping it lets them start again.
+/// A group whose services may be paused or stopped.
 pub(super) struct Quiescence<'a> {
     backups: &'a Backups,
     group: &'a VolumeGroup,
@@ -62,7 +62,6 @@ impl<'a> Quiescence<'a> {
     ) -> Result<(T, Option<Duration>), Status> {
         tokio::try_join!(work, async { Ok(self.outage().await) })
     }
-
 
     async fn outage(&self) -> Option<Duration> {
         let (since, served) = self.stopped?;

@@ -4,10 +4,11 @@ use std::{
     collections::{BTreeSet, HashMap},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     fs::File,
     sync::{Mutex as AsyncMutex, OwnedMutexGuard, watch},
@@ -168,8 +169,7 @@ impl LocalBlobs {
     }
 
     fn tracked(&self) -> MutexGuard<'_, HashMap<Digest, TrackedBlob>> {
-        // Every change is a single insertion or removal, so a panic leaves the map consistent.
-        self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tracked.lock()
     }
 }
 

@@ -5,12 +5,13 @@ mod conditions;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
 use warren_backoff::Backoff;
 use warren_proto::v1;
@@ -193,8 +194,7 @@ impl Liveness {
     }
 
     fn heartbeats(&self) -> MutexGuard<'_, Heartbeats> {
-        // Every change is a single insertion, so a panic leaves them consistent.
-        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heartbeats.lock()
     }
 
     /// Clears everything when this manager becomes the leader or loses its quorum. Nodes then have time to be heard

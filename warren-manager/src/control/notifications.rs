@@ -6,11 +6,9 @@
 mod courier;
 mod receiver;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use warren_manager_monitor::notifications::payload;
@@ -67,7 +65,7 @@ impl Notifications {
     }
 
     fn ledgers(&self) -> MutexGuard<'_, BTreeMap<NotifierId, watch::Sender<Ledger>>> {
-        self.ledgers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledgers.lock()
     }
 
     /// Keeps a courier for each notifier while there are lists.

@@ -1,10 +1,8 @@
 //! Counters with a series for each service or node.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeSet, HashMap};
 
+use parking_lot::Mutex;
 use warren_telemetry::{Measurement, Series};
 
 /// Counts by the qualified name of an object. Not an instrument of the SDK, which never removes a series, and merges all
@@ -29,13 +27,13 @@ impl PerObject {
     }
 
     pub(crate) fn add(&self, name: &str, count: u64) {
-        *self.counts.lock().unwrap_or_else(PoisonError::into_inner).entry(name.to_owned()).or_default() += count;
+        *self.counts.lock().entry(name.to_owned()).or_default() += count;
     }
 
     /// Returns the series of the objects that exist, and forgets the others. The leader also exports those that are 0,
     /// because monitoring systems do not notice the increase of a counter that first appears with 1.
     pub(crate) fn series(&self, existing: &BTreeSet<&str>, is_leader: bool) -> Vec<Series> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.retain(|name, _| existing.contains(name.as_str()));
         let series = existing.iter().filter_map(|name| {
             let count = counts.get(*name).copied().or(is_leader.then_some(0))?;

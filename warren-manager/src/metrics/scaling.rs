@@ -1,10 +1,8 @@
 //! The metrics of services with `autoscale`. They are derived from the state, so it does not matter who has scaled one.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::Mutex;
 use warren_histogram::Histogram;
 use warren_proto::v1::ScalingPhase;
 use warren_telemetry::{Series, exponential};
@@ -40,7 +38,7 @@ impl ScalingMetrics {
                 direction.add(&service.qualified_name(), 1);
             }
             if (earlier.phase, scaling.phase) == (ScalingPhase::Waking, ScalingPhase::Awake) {
-                let mut wakes = self.wakes.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut wakes = self.wakes.lock();
                 let took = now.since(scaling.changed_at).as_nanos() as u64;
                 wakes.entry(service.qualified_name()).or_insert(Histogram::EMPTY).observe(took);
             }
@@ -51,7 +49,7 @@ impl ScalingMetrics {
     pub(crate) fn series(&self, state: &State, is_leader: bool) -> Vec<Series> {
         let names = Vec::from_iter(state.autoscaled().map(|(service, _)| service.qualified_name()));
         let names = BTreeSet::from_iter(names.iter().map(String::as_str));
-        let mut wakes = self.wakes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wakes = self.wakes.lock();
         wakes.retain(|name, _| names.contains(name.as_str()));
         let wakes = wakes.iter().map(|(name, times)| {
             Series::new("warren_service_wake_duration_seconds", &[("service", name)], exponential(times).into())

@@ -1,10 +1,8 @@
 //! What the leader remembers for the list of problems: since when each has lasted, and the answers of other machines.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use warren_manager_monitor::{
     causes::LogLines,
     problems::{BlobSurvey, CommitWatch, FirstSeen, Quorum},
@@ -31,8 +29,7 @@ struct Remembered {
 
 impl ProblemMemory {
     fn lock(&self) -> MutexGuard<'_, Remembered> {
-        // Its fields do not depend on each other.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Forgets everything, because another manager leads.

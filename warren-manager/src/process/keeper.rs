@@ -2,13 +2,10 @@
 //!
 //! No failure here stops a manager: a segment that is lost is a gap.
 
-use std::{
-    io, mem,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, mem, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
@@ -158,8 +155,7 @@ impl HistoryKeeper {
         action: impl FnOnce(&mut SegmentFiles) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let files = Arc::clone(&self.files);
-        // A panic loses one segment.
-        tokio::task::spawn_blocking(move || action(&mut files.lock().unwrap_or_else(PoisonError::into_inner))).await?
+        tokio::task::spawn_blocking(move || action(&mut files.lock())).await?
     }
 }
 

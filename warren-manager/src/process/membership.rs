@@ -9,11 +9,7 @@ use warren_proto::v1::{self, cluster_client::ClusterClient};
 use warren_raft::{Member, Node};
 
 use super::{Error, Options, hostname};
-use crate::{
-    data::formation,
-    peers::Peers,
-    state::{State},
-};
+use crate::{data::formation, peers::Peers, state::State};
 
 /// Interval between checks of address and hostname, and between attempts to have them recorded.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

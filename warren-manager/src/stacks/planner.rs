@@ -26,10 +26,7 @@ use crate::{
     },
     error::Error,
     messages::validate::{self, Invalid},
-    state::{
-        Change, Expected, Object, Record as _, Rejection, RevisionSource, StackChange,
-        State, WrittenCopy,
-    },
+    state::{Change, Expected, Object, Record as _, Rejection, RevisionSource, StackChange, State, WrittenCopy},
 };
 
 /// Why objects are refused, by their index in the request.
@@ -217,7 +214,6 @@ impl<'a> Planner<'a> {
         }
         in_use
     }
-
 
     /// Returns the changes, and what they do to each object.
     pub(super) fn finish(mut self) -> Result<(Vec<Change>, Vec<v1::PlannedObject>), Error> {

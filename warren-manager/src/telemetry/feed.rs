@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use opentelemetry::KeyValue;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast, watch};
 use warren_proto::v1;
 
@@ -313,8 +314,7 @@ impl Feed {
     }
 
     fn inner(&self) -> MutexGuard<'_, FeedState> {
-        // Every change leaves the record consistent, so it can be used after a panic.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Returns the recorded events and a receiver for later ones. Waits until this manager leads.

@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     ids::NodeId,
     lookup,
-    state::{Container, Mode, Node, Record as _, State, Volume},
+    state::{Container, Mode, Record as _, State, Volume},
 };
 
 /// What a move does, given what the two nodes have. They differ from the record after the cluster's state was restored
@@ -58,7 +58,6 @@ pub(crate) fn check_whole(state: &State, volume: &Volume) -> Result<(), Error> {
         None => Ok(()),
     }
 }
-
 
 /// Returns the containers that mount a volume, or are about to.
 pub(crate) fn holders<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Container> {

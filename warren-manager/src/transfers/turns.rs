@@ -1,12 +1,9 @@
 //! Operations on a volume take turns (ADR 62). They all run in the leader and end with its leadership, so the turns are
 //! in its memory. They go by qualified names, because a restore may create its volumes, and an adoption changes an id.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -94,7 +91,7 @@ impl TurnTable {
         volumes: &BTreeSet<String>,
         waited: Duration,
     ) -> Result<Option<Turn>, Error> {
-        let mut records = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = self.0.lock();
         records.retain(|record| !record.ended.is_cancelled());
 
         let mut interrupted = Vec::new();

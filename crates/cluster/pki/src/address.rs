@@ -2,8 +2,10 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 /// Returns the address from which this machine reaches others, unless it has only loopback addresses.
 #[must_use]
@@ -28,7 +30,7 @@ impl OwnAddress {
     /// Returns the current address; while there is none, as between two DHCP leases, the last one.
     #[must_use]
     pub fn get(&self) -> Option<IpAddr> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         *known = choose(*known, own_address(), is_assigned);
         *known
     }

@@ -3,11 +3,9 @@
 //! Addresses are part of the membership, and changing that takes a quorum. When a majority has moved, there is none at
 //! the recorded addresses. Members therefore tell each other where they are, and use that until it is committed.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 /// Where a member says that it is.
@@ -47,8 +45,7 @@ impl Addresses {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        // No change can leave it inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn own(&self) -> Location {

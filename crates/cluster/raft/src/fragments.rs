@@ -7,10 +7,10 @@ use std::{
     collections::VecDeque,
     hash::{DefaultHasher, Hasher as _},
     io::{self, Read as _},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Messages up to this size in bytes are sent whole. It takes 65 ms at 2 Mbit/s.
@@ -137,7 +137,7 @@ impl Reassembly {
             return Err(io::Error::other(format!("a message of {total} bytes is too large")));
         }
 
-        let mut incomplete = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut incomplete = self.0.lock();
         let known = incomplete.iter().position(|parcel| parcel.id == id).and_then(|at| incomplete.remove(at));
         let mut parcel = known.unwrap_or(Parcel { id, bytes: Vec::new() });
         if offset == parcel.len() as u64 {

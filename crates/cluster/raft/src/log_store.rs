@@ -4,7 +4,7 @@ use std::{
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds},
-    sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{Arc, OnceLock},
     time::Instant,
 };
 
@@ -12,6 +12,7 @@ use openraft::{
     LogIdOptionExt as _, OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -65,12 +66,11 @@ impl LogStore {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Box<dyn Log>> {
-        // The log validates before it changes anything: a panic leaves it intact.
-        self.log.read().unwrap_or_else(PoisonError::into_inner)
+        self.log.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Box<dyn Log>> {
-        self.log.write().unwrap_or_else(PoisonError::into_inner)
+        self.log.write()
     }
 }
 

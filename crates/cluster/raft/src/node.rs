@@ -7,7 +7,7 @@ mod receive;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use openraft::{
     errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError},
     impls::ProgressResponder,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::{
@@ -410,7 +411,7 @@ impl Node {
     }
 
     fn led(&self) -> MutexGuard<'_, Option<tokio::time::Instant>> {
-        self.led.lock().unwrap_or_else(PoisonError::into_inner)
+        self.led.lock()
     }
 
     /// Calls `on_change` with every new status until consensus stops. Intermediate statuses may be skipped.
@@ -581,6 +582,7 @@ impl Node {
                 Some(reads) => reads,
                 // It takes the log, and has only missed the question.
                 None if status.answers(*id) => return None,
+                // It is stopped. Without an assumption, what all can read is unknown.
                 None => if_stopped?,
             };
             oldest = oldest.min(reads);
@@ -687,17 +689,17 @@ mod tests {
 
     impl StateMachine for Counter {
         fn apply(&mut self, _index: u64, _command: &str) -> io::Result<String> {
-            *self.0.lock().expect("no panics") += 1;
+            *self.0.lock() += 1;
             Ok(String::new())
         }
 
         fn freeze(&self) -> Freeze {
-            let count = *self.0.lock().expect("no panics");
+            let count = *self.0.lock();
             Box::new(move || serde_json::to_vec(&count).map_err(io::Error::other))
         }
 
         fn restore(&mut self, state: &[u8]) -> io::Result<()> {
-            *self.0.lock().expect("no panics") = serde_json::from_slice(state).map_err(io::Error::other)?;
+            *self.0.lock() = serde_json::from_slice(state).map_err(io::Error::other)?;
             Ok(())
         }
     }
@@ -755,7 +757,7 @@ mod tests {
         assert!(accepts(&append(Some(4), 5..6, Some(5))).await.contains("Success"));
         let applied = |metrics: &RaftMetrics<Config>| metrics.last_applied.index() == Some(5);
         node.raft.wait(Some(Duration::from_secs(5))).metrics(applied, "all is applied").await.expect("it is");
-        assert_eq!(*counter.0.lock().expect("no panics"), 5);
+        assert_eq!(*counter.0.lock(), 5);
         node.shutdown().await;
     }
 }

@@ -1,11 +1,9 @@
 //! Snapshots as blocks with a checksum. A checksum mismatch is always an error: the log entries that the snapshot
 //! replaced are deleted.
 
-use std::{
-    fmt, io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, io, sync::Arc};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{storage::Snapshots, types::SnapshotMeta};
@@ -60,7 +58,7 @@ impl SnapshotStore {
 
     /// Replaces the snapshot, unless the stored one covers more of the log. Durable when this returns.
     pub(crate) fn save(&self, snapshot: &SnapshotBytes) -> io::Result<()> {
-        let snapshots = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+        let snapshots = self.snapshots.lock();
         let reaches = |bytes: &SnapshotBytes| decode(bytes).ok().and_then(|(meta, _)| meta.last_log_id);
         if let Some(known) = snapshots.load()?.map(SnapshotBytes)
             && reaches(&known) > reaches(snapshot)
@@ -71,7 +69,7 @@ impl SnapshotStore {
     }
 
     pub(crate) fn load(&self) -> io::Result<Option<SnapshotBytes>> {
-        let snapshots = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
+        let snapshots = self.snapshots.lock();
         Ok(snapshots.load()?.map(SnapshotBytes))
     }
 }

@@ -1,8 +1,7 @@
 //! Transfers snapshots between managers in parts, so that messages stay small.
 
-use std::sync::{Mutex, PoisonError};
-
 use openraft::raft::SnapshotResponse;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -88,7 +87,7 @@ impl Incoming {
                 head.vote.leader_id.term
             ));
         }
-        let mut begun = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut begun = self.0.lock();
         if head.total > MAX_SNAPSHOT {
             return Err(format!("a snapshot of {} bytes is too large", head.total));
         }

@@ -8,10 +8,11 @@ use std::{
     collections::{BTreeMap, HashMap},
     hash::Hash,
     net::{IpAddr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -137,8 +138,7 @@ impl<K: Clone + Eq + Hash> Connections<K> {
     }
 
     fn all(&self) -> MutexGuard<'_, All<K>> {
-        // A panic cannot leave the data inconsistent, so a poisoned lock is fine.
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }
 

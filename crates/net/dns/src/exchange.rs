@@ -8,7 +8,6 @@ use std::{
     collections::{HashMap, VecDeque},
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -17,6 +16,7 @@ use hickory_server::proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{Name, RecordType},
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket},
@@ -114,7 +114,7 @@ impl Servers {
     }
 
     fn is_plain(&self, server: SocketAddr) -> bool {
-        let mut plain = self.plain.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut plain = self.plain.lock();
         plain.retain(|_, until| *until > Instant::now());
         plain.contains_key(&server)
     }
@@ -165,7 +165,7 @@ impl Servers {
 
     /// Records whether a server has answered only without EDNS. A single case may be a lost packet.
     fn note_drop(&self, server: SocketAddr, has_dropped: bool) {
-        let mut dropped = self.dropped.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dropped = self.dropped.lock();
         if !has_dropped {
             dropped.remove(&server);
             return;
@@ -178,7 +178,7 @@ impl Servers {
     }
 
     fn remember_plain(&self, server: SocketAddr) {
-        let mut known = self.plain.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.plain.lock();
         known.insert(server, Instant::now() + WITHOUT_EDNS_FOR);
     }
 }

@@ -7,13 +7,14 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,   
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex};
 use http::{Request, Response, StatusCode, header::CONNECTION};
 use hyper::{
     body::Incoming,
@@ -153,7 +154,7 @@ impl Drop for Busy {
     fn drop(&mut self) {
         // It may still have to receive or send the rest of a body: `Endpoint::unused` checks whether it is ready.
         let Some(sender) = self.sender.take().filter(|sender| !sender.is_closed()) else { return };
-        let mut idle = lock(&self.endpoint.idle);
+        let mut idle = self.endpoint.idle.lock();
         let unused = Unused { sender, since: Instant::now() };
         match idle.iter_mut().find(|(thread, _)| *thread == self.thread) {
             Some((_, idle)) if idle.len() >= MAX_IDLE => {}
@@ -201,10 +202,6 @@ pub(crate) struct Endpoint {
 /// Counts a request in progress until dropped.
 pub(crate) type Load = Arc<()>;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every change is one call: a panic leaves the value consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Whether this looks like what some servers send when they close an idle connection, instead of a response.
 fn is_idle_timeout(response: &Response<Incoming>) -> bool {
@@ -259,7 +256,7 @@ impl Endpoint {
     /// Counts a request. `None` if `limit` requests are already in progress.
     pub(crate) fn begin(&self, limit: usize) -> Option<Load> {
         // Without a limit, any number may be added at the same time.
-        let _counting = (limit != usize::MAX).then(|| lock(&self.counting));
+        let _counting = (limit != usize::MAX).then(|| self.counting.lock());
         (self.load() < limit).then(|| Arc::clone(&self.requests))
     }
 
@@ -302,17 +299,17 @@ impl Endpoint {
         let is_over = |Failures { count, last, .. }: Failures| {
             last.elapsed() > Backoff::new(AVOID, LONGEST_AVOID).after_failures(count)
         };
-        !self.has_failed.load(Ordering::Relaxed) || lock(&self.failures).is_none_or(is_over)
+        !self.has_failed.load(Ordering::Relaxed) || self.failures.lock().is_none_or(is_over)
     }
 
     /// Returns the time of the first failure since the last success.
     pub(crate) fn failing_since(&self) -> Option<Instant> {
-        lock(&self.failures).map(|failures| failures.first)
+        self.failures.lock().map(|failures| failures.first)
     }
 
     /// Notes that the container did not respond, or could not be reached.
     pub(crate) fn failed(&self) {
-        let mut failures = lock(&self.failures);
+        let mut failures = self.failures.lock();
         let last = Instant::now();
         let (count, first) = failures.map_or((1, last), |known| (known.count + 1, known.first));
         *failures = Some(Failures { count, first, last });
@@ -322,7 +319,7 @@ impl Endpoint {
     /// Notes that the container has responded.
     pub(crate) fn responded(&self) {
         if self.has_failed.load(Ordering::Relaxed) {
-            let mut failures = lock(&self.failures);
+            let mut failures = self.failures.lock();
             *failures = None;
             self.has_failed.store(false, Ordering::Relaxed);
         }
@@ -330,12 +327,12 @@ impl Endpoint {
 
     /// Notes that it gets a client that has waited, for it or for the end of a pause.
     pub(crate) fn expect_rush(&self) {
-        *lock(&self.rush_began) = Some(Instant::now());
+        *self.rush_began.lock() = Some(Instant::now());
     }
 
     /// Opens a connection. A failure is noted.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let left_of_rush = lock(&self.rush_began).map(|began| CONNECT_IN_RUSH.saturating_sub(began.elapsed()));
+        let left_of_rush = self.rush_began.lock().map(|began| CONNECT_IN_RUSH.saturating_sub(began.elapsed()));
         let limit = left_of_rush.unwrap_or_default().max(CONNECT);
         let connected = timeout(limit, TcpStream::connect(self.address)).await.unwrap_or_else(|late| Err(late.into()));
         let stream = connected.inspect_err(|_| self.failed())?;
@@ -352,7 +349,7 @@ impl Endpoint {
     /// a new one.
     fn unused(&self, longest: Duration) -> Option<(http1::SendRequest<Body>, ThreadId)> {
         let (now, own) = (Instant::now(), thread::current().id());
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if let Some(sender) =
             idle.iter_mut().find(|(thread, _)| *thread == own).and_then(|(_, idle)| take(idle, now, longest))
         {
@@ -367,22 +364,22 @@ impl Endpoint {
     /// If there are unused connections, closes one after [`MAKE_ROOM_AFTER`], unless the result is dropped before. A
     /// container that has reached its connection limit does not answer on a new connection until another one is closed.
     fn make_room_later(self: &Arc<Self>) -> Option<AbortOnDropHandle<()>> {
-        let has_unused = lock(&self.idle).iter().any(|(_, idle)| !idle.is_empty());
+        let has_unused = self.idle.lock().iter().any(|(_, idle)| !idle.is_empty());
         let endpoint = Arc::clone(self);
         let close_one = async move {
             tokio::time::sleep(MAKE_ROOM_AFTER).await;
-            drop(lock(&endpoint.idle).iter_mut().find_map(|(_, idle)| idle.pop_front()));
+            drop(endpoint.idle.lock().iter_mut().find_map(|(_, idle)| idle.pop_front()));
         };
         has_unused.then(|| AbortOnDropHandle::new(tokio::spawn(close_one)))
     }
 
     /// Closes the connections that have been unused for [`IDLE`].
     pub(crate) fn close_idle(&self) {
-        for (_, idle) in lock(&self.idle).iter_mut() {
+        for (_, idle) in self.idle.lock().iter_mut() {
             idle.retain(|connection| connection.since.elapsed() < IDLE);
         }
         let is_in_use = |connection: &Shared| Arc::strong_count(&connection.streams) > 1;
-        lock(&self.shared).retain(|connection| is_in_use(connection) || connection.used.elapsed() < IDLE);
+        self.shared.lock().retain(|connection| is_in_use(connection) || connection.used.elapsed() < IDLE);
     }
 
     /// Sends a request and returns the response, whose body is still being received, and its connection.
@@ -433,7 +430,7 @@ impl Endpoint {
 
     /// Returns an HTTP/2 connection of this thread with a free stream.
     fn free(&self) -> Option<(http2::SendRequest<Body>, Stream)> {
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         shared.retain(|connection| !connection.sender.is_closed());
         let thread = thread::current().id();
         let is_free = |connection: &&mut Shared| {
@@ -453,7 +450,7 @@ impl Endpoint {
         if let Some(free) = self.free() {
             return Ok(free);
         }
-        if lock(&self.failures).is_some_and(|failures| failures.last > began) {
+        if self.failures.lock().is_some_and(|failures| failures.last > began) {
             return Err(io::ErrorKind::NotConnected.into());
         }
         let io = TokioIo::new(self.connect().await?);
@@ -473,7 +470,7 @@ impl Endpoint {
             polled
         }));
         let (thread, used) = (thread::current().id(), Instant::now());
-        lock(&self.shared).push(Shared { sender: sender.clone(), streams: Arc::clone(&streams), limit, thread, used });
+        self.shared.lock().push(Shared { sender: sender.clone(), streams: Arc::clone(&streams), limit, thread, used });
         Ok((sender, streams))
     }
 

@@ -3,10 +3,11 @@
 use std::{
     net::SocketAddr,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc,  },
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{
@@ -585,7 +586,7 @@ impl Proxy {
     /// Logs why a container has not responded, but not for every request.
     pub(crate) fn log(&self, service: &str, container: Option<SocketAddr>, why: &str) {
         let container = container.map(|address| address.to_string()).unwrap_or_default();
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.is_some_and(|at| at.elapsed() < QUIET) {
             tracing::debug!(why, container, service, "a container did not respond");
         } else {

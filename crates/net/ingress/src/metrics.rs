@@ -6,13 +6,14 @@ use std::{
     mem,
     net::IpAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use http::StatusCode;
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{self, timeout},
@@ -74,11 +75,11 @@ struct Results(Mutex<BTreeMap<(String, String), u64>>);
 
 impl Results {
     fn add(&self, service: &str, result: String) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((service.to_owned(), result)).or_default() += 1;
+        *self.0.lock().entry((service.to_owned(), result)).or_default() += 1;
     }
 
     fn series(&self, metric: &'static str) -> Vec<Series> {
-        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.0.lock();
         let series = counts.iter().map(|((service, result), count)| {
             Series::new(metric, &[("backend", service), ("result", result)], Measurement::Counter(*count as f64))
         });
@@ -119,7 +120,7 @@ impl Metrics {
         upstream: Option<Duration>,
         retries: u32,
     ) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         if let Some(known) = counts.get_mut(host).and_then(|services| services.get_mut(service)) {
             known.add(status, took, upstream, retries);
         } else {
@@ -130,7 +131,7 @@ impl Metrics {
 
     /// Records that the client of an [`answered`](Self::answered) request gave up because the container did not respond.
     pub(crate) fn abandoned(&self, host: &str, service: &str) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.entry(host.to_owned()).or_default().entry(service.to_owned()).or_default().abandoned += 1;
     }
 
@@ -140,13 +141,13 @@ impl Metrics {
     }
 
     fn retain_at<'a>(&self, now: Instant, current: impl FnOnce() -> HashSet<(&'a str, &'a str)>) {
-        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = self.checked.lock();
         if now.saturating_duration_since(*checked.get_or_insert(now)) < KEPT {
             return;
         }
         *checked = Some(now);
         let current = current();
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.retain(|host, services| {
             services.retain(|service, counts| {
                 let count = counts.durations.count();
@@ -170,7 +171,7 @@ impl Metrics {
     }
 
     pub(crate) fn series(&self) -> Vec<v1::Series> {
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.counts.lock();
         let counts: Vec<_> = counts
             .iter()
             .flat_map(|(host, services)| services.iter().map(move |(service, counts)| (host, service, counts)))
@@ -302,7 +303,7 @@ impl Connection {
 
     /// Returns when the last request has ended, unless one is in progress.
     pub(crate) fn unused_since(&self) -> Option<time::Instant> {
-        (self.requests.load(Ordering::Relaxed) == 0).then(|| *self.used.lock().unwrap_or_else(PoisonError::into_inner))
+        (self.requests.load(Ordering::Relaxed) == 0).then(|| *self.used.lock())
     }
 
     /// Resolves when there has been no request for this long.
@@ -374,7 +375,7 @@ impl Drop for InProgress {
     fn drop(&mut self) {
         self.set_unread(false);
         let connection = &self.connection;
-        *connection.used.lock().unwrap_or_else(PoisonError::into_inner) = time::Instant::now();
+        *connection.used.lock() = time::Instant::now();
         if connection.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
             connection.metrics.active.fetch_sub(1, Ordering::Relaxed);
         }
@@ -405,7 +406,7 @@ mod tests {
         }
         let hosts_after = |periods: u32| {
             metrics.retain_at(start + KEPT * periods, || [("stays.example", "web")].into());
-            metrics.counts.lock().expect("no panic").keys().cloned().collect::<Vec<_>>()
+            metrics.counts.lock().keys().cloned().collect::<Vec<_>>()
         };
         assert_eq!([hosts_after(0).len(), hosts_after(1).len()], [2, 2]);
         assert_eq!(hosts_after(2), ["stays.example"]);

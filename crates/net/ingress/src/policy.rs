@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
     num::NonZeroU32,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use http::{
     header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tower::retry::budget::{Budget as _, TpsBudget};
@@ -92,16 +93,16 @@ impl Users {
     /// Whether an `Authorization` header has the right password; `None` if the client is over its limit of checks.
     async fn verify(&self, authorization: &HeaderValue, client: IpAddr) -> Option<bool> {
         let digest: [u8; 32] = Sha256::digest(authorization.as_bytes()).into();
-        if self.known.lock().unwrap_or_else(PoisonError::into_inner).contains(&digest) {
+        if self.known.lock().contains(&digest) {
             return Some(true);
         }
         let check = {
-            let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pending = self.pending.lock();
             pending.retain(|_, check| Arc::strong_count(check) > 1);
             Arc::clone(pending.entry(digest).or_default())
         };
         let checked = check.get_or_try_init(|| self.check(authorization, client)).await.copied();
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if checked == Ok(true) && known.len() < KNOWN {
             known.insert(digest);
         }

@@ -1,14 +1,11 @@
 //! Rate limits with a quota for each client, in bounded memory.
 
-use std::{
-    net::IpAddr,
-    num::NonZeroU32,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{net::IpAddr, num::NonZeroU32, sync::Arc};
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::HeaderMap;
 use lru::LruCache;
+use parking_lot::Mutex;
 use warren_proto::v1;
 
 use crate::hash::{HashKey, Key};
@@ -47,7 +44,7 @@ impl Quotas {
     }
 
     fn take(&self, owner: Owner) -> bool {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let is_admitted = clients.get_or_insert(owner, || RateLimiter::direct(self.each)).check().is_ok();
         if clients.len() > MAX_CLIENTS {
             clients.pop_lru();
@@ -103,7 +100,7 @@ mod tests {
             assert!(quotas.admits(Ipv4Addr::from_bits(client).into()), "new clients are admitted");
             assert!(client % 1000 != 0 || !quotas.admits(greedy));
         }
-        assert_eq!(quotas.clients.lock().expect("no panic").len(), MAX_CLIENTS);
+        assert_eq!(quotas.clients.lock().len(), MAX_CLIENTS);
     }
 
     #[test]

@@ -5,11 +5,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 use warren_histogram::Histogram;
 use warren_measurements::Distribution;
 use warren_proto::v1;
@@ -187,8 +187,7 @@ impl RouteMetrics {
     }
 
     fn lock(&self) -> MutexGuard<'_, RoutedServices> {
-        // Every change leaves the counts consistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

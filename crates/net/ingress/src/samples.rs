@@ -4,11 +4,12 @@
 use std::{
     collections::HashMap,
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 use warren_measurements::Distribution;
 use warren_proto::v1;
 
@@ -105,8 +106,7 @@ impl Samples {
 
 impl Tally {
     fn totals(&self) -> MutexGuard<'_, Totals> {
-        // A panic could at worst lose one request.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn begin<'a>(

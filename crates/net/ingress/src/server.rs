@@ -10,7 +10,7 @@ use std::{
     os::fd::OwnedFd,
     path::Path,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,6 +18,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::Request;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustls::{ServerConfig, server::WebPkiClientVerifier};
 use tokio::{
@@ -262,7 +263,7 @@ impl Server {
 
     /// Adds a listener for a TCP ingress, and closes those of removed ones. Returns the ports that have none.
     fn update_ports(&self, new: Option<std::net::TcpListener>) -> io::Result<Vec<u32>> {
-        let mut open = self.ports.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.ports.open.lock();
         if let Some(listener) = new {
             let (port, close) = (listener.local_addr()?.port(), self.drain.child_token());
             self.listen(listener, Protocol::Tcp(port), self.ports.limits.clone(), close.clone())?;

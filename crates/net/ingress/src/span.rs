@@ -2,10 +2,7 @@
 //! exports them: this process has neither the collector's address nor its credentials.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -18,6 +15,7 @@ use opentelemetry_proto::tonic::{
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
     trace::v1::{ScopeSpans, Span, Status, span::SpanKind, status::StatusCode},
 };
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use crate::{access_log::Outcome, client::Client, trace::SpanIds};
@@ -124,7 +122,7 @@ pub(crate) struct Spans {
 impl Spans {
     /// Adds a span. It is lost if too many others wait.
     pub(crate) fn add(&self, span: Span) {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.ended.lock();
         if ended.len() < MAX_SPANS {
             ended.push(span);
         } else {
@@ -134,7 +132,7 @@ impl Spans {
 
     /// Removes all spans, and returns them.
     pub(crate) fn take(&self) -> Vec<Span> {
-        std::mem::take(&mut *self.ended.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.ended.lock())
     }
 
     /// Counts spans that were not exported.

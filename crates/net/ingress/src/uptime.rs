@@ -7,13 +7,14 @@
 use std::{
     collections::HashSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime},
 };
 
 use http::{Method, Request, header::USER_AGENT};
+use parking_lot::{Mutex, MutexGuard};
 use warren_proto::v1;
 
 /// Maximum number of different checks that are remembered for a service. Further ones are forwarded.
@@ -103,8 +104,7 @@ impl Vigil {
     }
 
     fn passed(&self) -> MutexGuard<'_, HashSet<(String, u64)>> {
-        // Every change leaves the set consistent.
-        self.passed.checks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.passed.checks.lock()
     }
 
     fn period_number(&self) -> u64 {

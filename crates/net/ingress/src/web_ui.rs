@@ -2,7 +2,6 @@
 
 use std::{
     pin::Pin,
-    sync::{Mutex, PoisonError},
     task::{Context, Poll},
     time::Duration,
 };
@@ -11,6 +10,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Frame;
+use parking_lot::Mutex;
 use warren_proto::v1;
 use warren_ui::SharedGateway;
 
@@ -68,6 +68,6 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for Exclusive
     type Error = B::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        Pin::new(self.0.get_mut().unwrap_or_else(PoisonError::into_inner)).poll_frame(cx)
+        Pin::new(self.0.get_mut()).poll_frame(cx)
     }
 }

@@ -4,11 +4,12 @@ use std::{
     collections::HashMap,
     io,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// How long a lookup may take before the previous answer stands in for it.
@@ -47,8 +48,7 @@ impl Answers {
     }
 
     fn names(&self) -> MutexGuard<'_, HashMap<String, KnownName>> {
-        // Every change is a single insertion or removal, so a panic leaves the map consistent.
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     pub(crate) async fn get(&self, name: &str) -> io::Result<Vec<IpAddr>> {

@@ -37,7 +37,6 @@ impl Summary {
         Self { expected, window: Duration::ZERO, services, gaps: Vec::new() }
     }
 
-
     /// Adds the activity of a node.
     pub fn add(&mut self, hostname: &str, activity: v1::Activity) {
         // A node can report any number.

@@ -3,12 +3,13 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::SystemTime,
 };
 
 use http::{HeaderMap, header};
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio_rustls::{
     TlsAcceptor,
@@ -99,7 +100,7 @@ pub(crate) struct Tls {
 impl Tls {
     /// Returns an acceptor for the current files. While these are invalid, continues with the previous certificate.
     pub(crate) fn acceptor(&self) -> Result<TlsAcceptor, FileError> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let written = |path: &Path| {
             let found = fs::metadata(path).and_then(|found| found.modified());
             found.map_err(|source| FileError { path: path.to_owned(), source })

@@ -9,7 +9,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::pin,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -339,7 +339,7 @@ async fn metrics(
     let recipient = scrapers.recipient(client.address, &headers);
     let started = scrapes.start(move |out| {
         let mut families = endpoint.meters.families();
-        endpoint.meters.present(&mut families, &mut recipient.lock().unwrap_or_else(PoisonError::into_inner));
+        endpoint.meters.present(&mut families, &mut recipient.lock());
         if endpoint.meters.selection.metrics_lean && format == Format::OpenMetrics {
             // Prometheus would store each as a series.
             families

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::SystemTime,
 };
 
@@ -14,6 +14,7 @@ use opentelemetry::{
     metrics::{AsyncInstrument, Counter, Histogram, Meter, MeterProvider as _},
 };
 use opentelemetry_sdk::metrics::SdkMeterProvider;
+use parking_lot::Mutex;
 use prometheus::Registry;
 
 use crate::{
@@ -217,17 +218,13 @@ impl Meters {
     }
 
     /// Adds a source of series.
-    ///
-    /// # Panics
-    ///
-    /// If another thread panicked while adding one.
     pub fn add_source(&self, source: Arc<dyn Source>) {
-        self.inner.sources.lock().expect("adding a source does not panic").push(source);
+        self.inner.sources.lock().push(source);
     }
 
     /// Collects the series of the SDK, which never forgets or resets one.
     fn gather(&self) -> Vec<(&'static str, Point)> {
-        let (times, previous) = &mut *self.inner.starts.lock().unwrap_or_else(PoisonError::into_inner);
+        let (times, previous) = &mut *self.inner.starts.lock();
         let previous = std::mem::replace(previous, StartTime::now());
         let mut points = Vec::new();
         for family in self.inner.registry.gather() {
@@ -258,13 +255,9 @@ impl Meters {
     }
 
     /// Collects the current values of all metrics.
-    ///
-    /// # Panics
-    ///
-    /// If a thread panicked while adding a source.
     #[must_use]
     pub(crate) fn families(&self) -> Vec<Family> {
-        let sources = self.inner.sources.lock().expect("adding a source does not panic").clone();
+        let sources = self.inner.sources.lock().clone();
         let contributed = sources.iter().flat_map(|source| source.collect());
         let shared = sources.iter().flat_map(|source| source.shared()).flat_map(SeriesSet::into_metrics);
         let mut families =

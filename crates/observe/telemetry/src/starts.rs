@@ -2,9 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     series::{Measurement, Series, StartTime},
@@ -101,11 +103,11 @@ impl<S: Source> Dated<S> {
 impl<S: Source> Source for Dated<S> {
     fn collect(&self) -> Vec<Series> {
         // Held throughout: readings that overtake each other would look like resets.
-        let mut previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut previous = self.previous.lock();
         let began = self.source.is_complete().then(StartTime::now);
         let mut all = self.source.collect();
 
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.times.lock();
         for series in &mut all {
             let count = match &series.value {
                 Measurement::Counter(count) => *count,

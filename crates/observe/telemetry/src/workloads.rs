@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use warren_spec::Stack;
 
 use crate::labels::Labels;
@@ -113,7 +114,7 @@ impl Descriptions {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<Description>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{
     net::IpAddr,
     num::NonZero,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -22,6 +22,7 @@ use futures::{FutureExt as _, future::select_ok};
 use governor::{DefaultKeyedRateLimiter, Quota};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use lru::LruCache;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -218,8 +219,7 @@ impl SharedState {
     }
 
     fn upstream_of(&self, envelope: &Envelope) -> Option<Arc<Upstream>> {
-        // Each change leaves the cache usable.
-        let connections = || self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let connections = || self.connections.lock();
         let hash = Sha256::digest(format!("{} {}", envelope.key, envelope.sealed)).into();
         if let Some(SessionConnection { upstream, expiry }) = connections().get(&hash) {
             return (SystemTime::now() < *expiry).then(|| Arc::clone(upstream));

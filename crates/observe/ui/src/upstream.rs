@@ -1,14 +1,12 @@
 //! The connection to a manager, which is replaced when it fails or is a minute old.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use futures::{
     FutureExt as _,
     future::{BoxFuture, Shared},
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
@@ -44,7 +42,7 @@ impl Upstream {
     }
 
     pub(crate) fn connection(&self) -> Connection {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         current.take_if(|connection| !connection.is_usable());
         let connect = || {
             let channel = (self.connect)().shared();

@@ -15,7 +15,7 @@ use std::{
     io,
     num::NonZeroUsize,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Account, Client, Failure, Mismatch};
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use retry::Retries;
 use warren_certificate::{Trust, root_cause};
 use warren_image::json::not_json;
@@ -226,8 +227,7 @@ impl std::fmt::Debug for Clients {
 
 impl Clients {
     fn known(&self) -> MutexGuard<'_, LruCache<Account, Arc<Client>>> {
-        // Every change is a single insertion or removal, so a panic cannot leave the cache inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,13 +6,14 @@ use std::{
     fs, io,
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +56,7 @@ impl Transport for Here {
         message: Vec<u8>,
         time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
-        let node = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(address).cloned();
+        let node = self.0.lock().get(address).cloned();
         Box::pin(async move {
             let node = node.ok_or_else(|| TransportError("it is not there".to_owned()))?;
             let answer = tokio::time::timeout(time_limit, node.handle(&message)).await;
@@ -87,7 +88,7 @@ async fn manager(directory: &Path, id: u64, here: &Here) -> Core {
     };
     let meters = Meters::new(&Identity { service: "bench", instance: id.to_string() }, &[Emitter::Manager]);
     let core = Core::start(settings, seams, &meters, CancellationToken::new()).await.expect("it starts");
-    here.0.lock().unwrap_or_else(PoisonError::into_inner).insert(format!("m{id}"), core.raft().clone());
+    here.0.lock().insert(format!("m{id}"), core.raft().clone());
     core
 }
 

@@ -7,11 +7,11 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, HashMap},
     path::PathBuf,
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use aya::maps::MapError;
+use parking_lot::Mutex;
 use warren_agent_ebpf::abi::{
     attempts::{SenderKey, SenderTally},
     dns::{
@@ -98,7 +98,7 @@ impl Settler {
         }
         let round = names.current_round()?;
         let mut tallies: usize = readings.values().map(|reading| reading.tallies.len()).sum();
-        let resolve = |group| groups.lock().unwrap_or_else(PoisonError::into_inner).resolve(group);
+        let resolve = |group| groups.lock().resolve(group);
         let mut by_group = BTreeMap::<u32, Readings>::new();
         for (key, reading) in readings {
             if let Some(group) = resolve(key.group) {
@@ -115,7 +115,7 @@ impl Settler {
             if !failed.is_empty() {
                 let history = RecentQueries::new(readings.values().flat_map(Reading::named));
                 let workload = self.workloads.entry(*group).or_insert_with(|| {
-                    let (stack, _) = groups.lock().unwrap_or_else(PoisonError::into_inner).split_name(*group);
+                    let (stack, _) = groups.lock().split_name(*group);
                     Asker::new(self.default.in_stack(&stack))
                 });
                 workload.update_search(&history, now, || find_resolv_conf(maps, *group, resolve));

@@ -5,9 +5,9 @@ use std::{
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use warren_agent_ebpf::abi::{container::state, group};
 
 use super::{Owners, PublishedPorts};
@@ -17,7 +17,7 @@ use crate::{Groups, Maps};
 pub(super) fn workloads(maps: &Maps, groups: &Mutex<Groups>) -> Owners {
     let addresses = |pid| addresses_of(&maps.options().host.process(pid));
     let name = |number| {
-        let groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = groups.lock();
         let labels = groups.labels(groups.resolve(number).filter(|number| *number >= group::FIRST_ASSIGNED)?);
         // The containers of a pod share its addresses.
         let parts = labels.into_iter().filter(|(label, _)| *label != "container").map(|(_, value)| value);

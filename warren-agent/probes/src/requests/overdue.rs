@@ -2,11 +2,7 @@
 //!
 //! The agent only selects them. A program counts each and marks it in one step, so a killed agent counts none twice.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use warren_agent_ebpf::{
     abi::{
@@ -104,7 +100,7 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
     for socket in sockets.values().filter(|socket| socket.edge.kind != SERVED) {
         *open.entry(socket.edge).or_default() += 1;
     }
-    let mut exported = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut exported = maps.tcp_exported.lock();
     exported.overdue = overdue;
     exported.open = open;
     exported.accept_waits = accept_waits;

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::PoisonError,
     time::Duration,
 };
 
@@ -40,7 +39,7 @@ pub(super) fn longest_waits(
 /// Adds a series for each group with a wait, and for each of the `servers`.
 pub(super) fn export(maps: &Maps, groups: &Groups, servers: impl Iterator<Item = u32>, series: &mut Vec<Series>) {
     let mut waits = BTreeMap::from_iter(servers.map(|group| (group, Duration::ZERO)));
-    for (group, wait) in &maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).accept_waits {
+    for (group, wait) in &maps.tcp_exported.lock().accept_waits {
         if let Some(group) = groups.resolve(*group) {
             let longest = waits.entry(group).or_default();
             *longest = (*longest).max(*wait);

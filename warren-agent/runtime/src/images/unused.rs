@@ -1,7 +1,7 @@
 //! Removes pulled images that no container uses: after a while, or as soon as their disk space is needed.
 
 use std::{
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -28,12 +28,12 @@ impl Images {
 
     /// Sets the images that count as used although they have no container, like those of sleeping services.
     pub fn keep(&self, names: Vec<String>) {
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(names.into_iter().collect());
+        *self.kept.lock() = Some(names.into_iter().collect());
     }
 
     /// Whether an image counts as used; `None` until that is known.
     fn is_kept(&self, name: &str) -> Option<bool> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|kept| kept.contains(name))
+        self.kept.lock().as_ref().map(|kept| kept.contains(name))
     }
 
     /// Removes pulled images that no container has used for `unused`, or whose space is needed, until `shutdown`. Zero

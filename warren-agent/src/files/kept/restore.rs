@@ -4,15 +4,16 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
+use parking_lot::Mutex;
 use warren_proto::v1;
 use warren_spec::{Stack, files::COPY_ID_PREFIX};
 
-use super::{CHECKOUTS, CopyFiles, CopyKey, DISPLACED, IndexedCopy, KEY, KeptCopies, WRITTEN, lock};
+use super::{CHECKOUTS, CopyFiles, CopyKey, DISPLACED, IndexedCopy, KEY, KeptCopies, WRITTEN};
 use crate::files::{carry, checkout::Checkout, names};
 
 /// How long a container that has ended may take to release its copy.
@@ -51,7 +52,7 @@ impl RestoredCopy {
 impl KeptCopies {
     /// Returns the directory of a copy, if that has been written to by now.
     pub(crate) fn written_directory(&self, key: &CopyKey) -> Option<PathBuf> {
-        let (id, _) = self.with_key(key).into_iter().find(|(_, files)| lock(files).is_written())?;
+        let (id, _) = self.with_key(key).into_iter().find(|(_, files)| files.lock().is_written())?;
         Some(self.directory.join(id))
     }
 
@@ -66,7 +67,7 @@ impl KeptCopies {
 
     pub(crate) fn await_unused(&self, key: &CopyKey) -> io::Result<()> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
-        while lock(&self.index).values().any(|copy| copy.key == *key && !copy.users.is_empty()) {
+        while self.index.lock().values().any(|copy| copy.key == *key && !copy.users.is_empty()) {
             if Instant::now() > deadline {
                 return Err(io::Error::other("a container still mounts it: wait until it has stopped"));
             }
@@ -87,7 +88,7 @@ impl KeptCopies {
         let formers = self.with_key(&restored.key);
         let displaced = restored.directory.join(DISPLACED);
         for (former, files) in &formers {
-            if let Some((checkout, since)) = lock(files).merge_unused()?.zip(keeps_since) {
+            if let Some((checkout, since)) = files.lock().merge_unused()?.zip(keeps_since) {
                 carry::rescue(&checkout, &restored.checkout, since, &displaced.join(former))?;
             }
         }
@@ -97,7 +98,7 @@ impl KeptCopies {
         let directory = self.directory_for(id)?;
         let displaced = directory.join(DISPLACED);
         fs::rename(&restored.directory, &directory)?;
-        lock(&self.index).insert(id.to_owned(), IndexedCopy::new(restored.key, CopyFiles(directory)));
+        self.index.lock().insert(id.to_owned(), IndexedCopy::new(restored.key, CopyFiles(directory)));
         let formers: Vec<_> = formers.into_iter().map(|(former, _)| former).collect();
         for earlier in formers.iter().map(|former| self.directory.join(former).join(DISPLACED)) {
             for name in names(&earlier).filter(|name| !displaced.join(name).exists()) {
@@ -112,7 +113,7 @@ impl KeptCopies {
     }
 
     fn with_key(&self, key: &CopyKey) -> Vec<(String, Arc<Mutex<CopyFiles>>)> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let own = index.iter().filter(|(_, copy)| copy.key == *key && !copy.is_discarded);
         own.map(|(id, copy)| (id.clone(), Arc::clone(&copy.files))).collect()
     }

@@ -1,7 +1,6 @@
 //! The spans of a container.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tracing::Span;
 use warren_proto::v1;
 use warren_telemetry::signals;
@@ -17,7 +16,7 @@ impl Worker {
             tracing::info_span!("start", otel.name = "start container", container.id = id, warren.service = service);
         signals::set_parent(&span, &assignment.traceparent);
         self.shared.board.set_trace(&self.id, signals::traceparent(&span));
-        *self.starting.lock().unwrap_or_else(PoisonError::into_inner) = Some(span);
+        *self.starting.lock() = Some(span);
     }
 
     /// Returns the trace span of an action.
@@ -31,7 +30,7 @@ impl Worker {
             Action::Kill => "container kill",
             Action::Clean => "container clean",
         };
-        let starting = self.starting.lock().unwrap_or_else(PoisonError::into_inner);
+        let starting = self.starting.lock();
         let parent = starting.as_ref().and_then(Span::id);
         let (id, service) = (&self.id, self.service());
         tracing::info_span!(parent: parent, "container", otel.name = name, container.id = id, warren.service = service)
@@ -40,7 +39,7 @@ impl Worker {
     /// Logs an ending that is a failure, and makes it that of the container's start if this has not ended.
     pub(super) fn trace_ending(&self, ending: &Ending) {
         let Some(kind) = error_type(ending) else { return };
-        let starting = self.starting.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(Span::none);
+        let starting = self.starting.lock().clone().unwrap_or_else(Span::none);
         signals::fail(&starting, kind);
         let why = match ending {
             // The reason has the output of the health check, which may be secret.
@@ -63,7 +62,7 @@ pub(super) fn end_step(ending: &Ending) {
 
 /// Ends the span of a container's start.
 pub(super) fn end_trace(starting: &Mutex<Option<Span>>) {
-    drop(starting.lock().unwrap_or_else(PoisonError::into_inner).take());
+    drop(starting.lock().take());
 }
 
 fn error_type(ending: &Ending) -> Option<&'static str> {

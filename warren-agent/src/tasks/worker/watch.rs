@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -145,7 +145,7 @@ impl Worker {
 
     /// Whether this agent has started the container. If it was found running, durations since its start are unknown.
     fn is_started_by_this_agent(&self) -> bool {
-        *self.took.lock().unwrap_or_else(PoisonError::into_inner) != v1::Timing::default()
+        *self.took.lock() != v1::Timing::default()
     }
 
     /// Returns the conditions for the container to be ready.

@@ -34,7 +34,6 @@ use crate::{
     waiting::{self, WaitArguments},
 };
 
-
 /// The most bytes of an error that are stored with a commit.
 const MAX_ERROR: usize = 2000;
 

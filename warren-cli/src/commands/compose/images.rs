@@ -130,9 +130,6 @@ async fn look_up(
     if container.image_digest == found.digest {
         return Ok("is up to date");
     }
-    service::edit(client, name, |spec| {
-        _ = spec.labels.insert(PULLED_LABEL.to_owned(), found.digest.clone())
-    })
-    .await?;
+    service::edit(client, name, |spec| _ = spec.labels.insert(PULLED_LABEL.to_owned(), found.digest.clone())).await?;
     Ok("has changed: `warren compose up` deploys it")
 }

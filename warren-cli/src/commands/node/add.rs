@@ -14,7 +14,6 @@ use crate::{
     remote::{Machine, PackageArguments, checks::Expectations, readiness},
 };
 
-
 /// The token is used at once.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(120);
 

@@ -6,7 +6,7 @@ use warren_proto::v1::{self, ObjectKind, PlanAction};
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{request_id},
+    objects::request_id,
     options::filter::ListArguments,
     output::{
         self,
@@ -65,7 +65,7 @@ pub(super) async fn roll_back(
 }
 
 /// Names the changed fields of an object as manifests do, except mounts: their paths depend on the whole spec.
-/// This is for JSON and earlier leaders; otherwise the display name is shown.
+/// This is for JSON; otherwise the display name is shown.
 fn use_manifest_paths(planned: &mut v1::PlannedObject) {
     let object = match planned.kind() {
         ObjectKind::Service => Object::Service(Default::default()),

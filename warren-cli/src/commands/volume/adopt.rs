@@ -6,7 +6,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{request_id},
+    objects::request_id,
     options::complete,
     output::{self, say},
 };

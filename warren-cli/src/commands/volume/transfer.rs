@@ -10,7 +10,7 @@ use crate::{
     client::ClientArguments,
     content::archive,
     error::Error,
-    objects::{request_id},
+    objects::request_id,
     output::{self, progress::TransferMeter, say, size::bytes, terminal},
     signals::interruption,
 };

@@ -10,7 +10,6 @@ use crate::{
     views::{routes, stats},
 };
 
-
 pub(super) async fn show(
     client: &ClientArguments,
     request: v1::GetFindingsRequest,

@@ -81,7 +81,6 @@ pub(super) fn for_record(mut cause: v1::RootCause) -> v1::RootCause {
     cause
 }
 
-
 /// Visits a cause and those within it.
 fn visit_all(cause: &mut v1::RootCause, visit: &dyn Fn(&mut v1::RootCause)) {
     visit(cause);

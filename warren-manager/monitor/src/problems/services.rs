@@ -18,9 +18,7 @@ use warren_manager_planner::{Condition, Health, status};
 use warren_manager_state::{
     Container, ContainerState, Desired, Service, State, clock::Timestamp, ids::NodeId, time_of,
 };
-use warren_proto::{
-    v1::{self, JobRunState, Problem, Severity},
-};
+use warren_proto::v1::{self, JobRunState, Problem, Severity};
 use warren_spec::{CLIENT_WAIT, Stack};
 
 use super::{kind::ProblemKind, problem::ProblemSubject, section::Section};

@@ -4,9 +4,7 @@
 //! No old container is left to show that an outage would have hit it too. So the probation ends as soon as anything else
 //! could explain failures.
 
-use warren_manager_state::{
-    Change, ContainerState, Deployment, Desired, Mode, Rollback, Service, UpdatePolicy,
-};
+use warren_manager_state::{Change, ContainerState, Deployment, Desired, Mode, Rollback, Service, UpdatePolicy};
 use warren_proto::v1::{self, FailureAction, ScalingPhase, VerdictOutcome, VerdictReason};
 
 use super::{Insight, failure, last_good::is_rollback_futile};

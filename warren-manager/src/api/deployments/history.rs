@@ -9,13 +9,8 @@ use crate::{
     admission::{checks, images, second_writers},
     api::{Context, Error},
     lookup,
-    messages::{
-        convert,
-        validate::{self, Invalid},
-    },
-    state::{
-        Change, Record as _, Revision, Rollback, Service, State, Transaction, kind_name, secret_mounts,
-    },
+    messages::{convert, validate},
+    state::{Change, Record as _, Revision, Rollback, Service, State, Transaction, kind_name, secret_mounts},
 };
 
 pub(super) async fn list(

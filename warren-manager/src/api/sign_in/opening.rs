@@ -2,13 +2,10 @@
 //!
 //! Callers have no certificate. Each attempt first takes a token from a rate limit, and only a valid proof writes to Raft.
 
-use std::{
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use openidconnect::RedirectUrl;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tonic::Status;
 use warren_pki::{Role, Token};
@@ -225,8 +222,7 @@ impl Opener {
     }
 
     fn client(&self, settings: &v1::IdentityProvider) -> Result<Arc<ProviderClient>, SsoError> {
-        // Each change leaves the list usable.
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some(known) = clients.iter().find(|known| known.settings == *settings) {
             return Ok(Arc::clone(known));
         }

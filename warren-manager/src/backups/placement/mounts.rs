@@ -37,9 +37,10 @@ impl<'a> VolumePlacer<'a> {
             while let Some(at) = left.iter().position(|other| tied.iter().any(|own| are_tied(own, other))) {
                 tied.push(left.remove(at));
             }
-            let node = self.candidates(&tied, volumes, &taken).into_iter().find(|node| {
-                tied.iter().all(|chosen| self.is_free(chosen, node, &tied, &taken))
-            });
+            let node = self
+                .candidates(&tied, volumes, &taken)
+                .into_iter()
+                .find(|node| tied.iter().all(|chosen| self.is_free(chosen, node, &tied, &taken)));
             taken.extend(node.iter().flat_map(|node| tied.iter().map(|chosen| moved(chosen, node))));
             placed.extend(tied.into_iter().map(|chosen| (chosen, node)));
         }

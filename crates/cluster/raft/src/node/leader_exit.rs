@@ -1,11 +1,9 @@
 //! Shortens the wait for an election when the leader's process has ended (ADR 59).
 
-use std::{
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use openraft::{ServerState, async_runtime::WatchReceiver as _, raft::TransferLeaderRequest};
+use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Node, lease};
@@ -43,7 +41,7 @@ impl Node {
     }
 
     fn given_up(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.given_up.lock().unwrap_or_else(PoisonError::into_inner)
+        self.given_up.lock()
     }
 
     /// On a follower, returns the vote, the id and the address of its leader.

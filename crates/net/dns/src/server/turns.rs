@@ -1,10 +1,8 @@
 //! Limits on concurrent requests, in total and per client.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::MAX_LOCAL_ONLY;
 
@@ -35,8 +33,7 @@ pub(super) struct RequestPermit {
 
 impl Answering {
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        // No panic can leave the counts inconsistent, so a poisoned lock is safe to use.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns a permit for a client's request, or `None` if the server is overloaded.

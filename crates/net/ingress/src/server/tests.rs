@@ -21,7 +21,7 @@ async fn container() -> (u16, Arc<Mutex<Vec<String>>>) {
         while let Ok((stream, _)) = listener.accept().await {
             let paths = Arc::clone(&received);
             let service = service_fn(move |request: Request<Incoming>| {
-                paths.lock().expect("no panic").push(request.uri().path().to_owned());
+                paths.lock().push(request.uri().path().to_owned());
                 async { request.into_body().collect().await.map(|_| Response::new(empty())) }
             });
             tokio::spawn(
@@ -211,7 +211,7 @@ fn arbitrary_input_is_parsed_or_rejected() {
             drop(tokio::join!(served, waiting));
         });
         assert!(!panicked.load(Ordering::Relaxed));
-        for path in paths.lock().expect("no panic").drain(..) {
+        for path in paths.lock().drain(..) {
             let read = warren_routing::lenient(&path).unwrap_or(path);
             assert!(read != "/admin" && !read.starts_with("/admin/"), "a container got {read}");
             forwarded += 1;

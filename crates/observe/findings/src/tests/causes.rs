@@ -213,7 +213,6 @@ fn the_pages_of_the_morning_are_not_compared_with_the_probes_of_the_night() {
     assert_eq!(night.run(40, &DB_IS_SLOW).why(), "");
 }
 
-
 #[test]
 fn a_steady_share_of_failures_has_one_figure_and_one_severity() {
     let one_in_sixteen = [vec![API_FAILS[0]], vec![WELL[0]; 15]].concat();

@@ -3,12 +3,13 @@
 use std::{
     net::IpAddr,
     num::NonZeroUsize,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use http::{HeaderMap, header::USER_AGENT};
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use crate::recipient::Recipient;
 
@@ -44,7 +45,7 @@ impl Scrapers {
             return Arc::default();
         }
         let id = (address, headers.get(USER_AGENT).map(|agent| agent.as_bytes().to_vec()));
-        let mut scrapers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scrapers = self.0.lock();
         let known = scrapers.pop(&id).filter(|scraper| scraper.seen.elapsed() < MAX_PAUSE);
         let recipient = known.map(|scraper| scraper.recipient).unwrap_or_default();
         scrapers.put(id, Scraper { seen: Instant::now(), recipient: Arc::clone(&recipient) });

@@ -5,13 +5,14 @@ use std::{
     io::Write as _,
     panic::AssertUnwindSafe,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use flate2::{Compression, write::GzEncoder};
 use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, StatusCode, header, uri::PathAndQuery};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 use tokio_rustls::rustls::{
@@ -170,7 +171,7 @@ impl Client {
     /// stays.
     fn transport(&self) -> Transport {
         let changed = changed(&self.settings);
-        let mut known = self.transport.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.transport.lock();
         if known.1 != changed {
             match Transport::new(self.signal, &self.settings) {
                 Ok(transport) => known.0 = transport,
@@ -191,11 +192,11 @@ impl Client {
         Request: Message + 'static,
         Answer: Message + Default + 'static,
     {
-        let until = *self.throttled_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = *self.throttled_until.lock();
         tokio::time::sleep_until(until).await;
         self.send(request).await.inspect_err(|error| {
             if let Retry::After(delay) = error.retry {
-                *self.throttled_until.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + delay;
+                *self.throttled_until.lock() = Instant::now() + delay;
             }
         })
     }

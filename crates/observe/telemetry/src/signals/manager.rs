@@ -1,8 +1,7 @@
 //! Gives the spans and logs of a manager its resource, in a process that has that of an agent.
 
-use std::sync::{PoisonError, RwLock};
-
 use opentelemetry_proto::{tonic::resource::v1::Resource, transform::common::tonic::ResourceAttributesWithSchema};
+use parking_lot::RwLock;
 
 use crate::identity::Identity;
 
@@ -14,12 +13,12 @@ static MANAGER: RwLock<Option<Identity>> = RwLock::new(None);
 
 /// Sets the identity of this process's manager, which has none before it is part of a cluster.
 pub fn name_manager(identity: Identity) {
-    *MANAGER.write().unwrap_or_else(PoisonError::into_inner) = Some(identity);
+    *MANAGER.write() = Some(identity);
 }
 
 /// Returns the manager's resource, if it has been named.
 pub(super) fn attributes() -> Option<ResourceAttributesWithSchema> {
-    MANAGER.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|identity| (&identity.resource()).into())
+    MANAGER.read().as_ref().map(|identity| (&identity.resource()).into())
 }
 
 pub(super) fn resource() -> Option<Resource> {

@@ -2,12 +2,12 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http_auth::{ChallengeParser, ChallengeRef};
+use parking_lot::Mutex;
 use reqwest::{
     RequestBuilder, Response, Url,
     header::{self, HeaderMap, HeaderValue},
@@ -66,13 +66,13 @@ impl Grant {
 
 impl Grants {
     pub(super) fn get(&self, url: &Url, repository: &str) -> Option<Grant> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         let grant = known.get(&(url.origin().ascii_serialization(), repository.to_owned()))?;
         grant.until.is_none_or(|until| Instant::now() + TOKEN_EXPIRY_MARGIN < until).then(|| grant.clone())
     }
 
     pub(super) fn insert(&self, url: &Url, repository: &str, grant: Grant) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.len() >= MAX_TOKENS {
             known.clear();
         }
