@@ -2,6 +2,8 @@
 
 use std::io;
 
+use encoding_rs::UTF_8;
+
 /// Why bytes are not text. It does not quote them: they may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} {why}: save the file as UTF-8")]
@@ -23,42 +25,25 @@ impl From<NotText> for io::Error {
     }
 }
 
-/// Decodes UTF-8 or UTF-16. All lines of the result end with `\n`, and none begins with a byte order mark, as they do
-/// where files were joined.
-///
-/// Without a byte order mark, UTF-16 is recognized by a first character in ASCII, as in section 5.2 of YAML 1.2.
+/// Decodes UTF-8, or UTF-16 that begins with a byte order mark. All lines of the result end with `\n`, and none begins
+/// with a byte order mark, as they do where files were joined.
 ///
 /// # Errors
 ///
 /// When the bytes are in another encoding, or contain NUL.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
-    };
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
     if let Some((valid, _)) = text.split_once('\0') {
-        return Err(NotText::after(valid, "has a NUL byte, like binary data, UTF-32 or appended UTF-16"));
+        return Err(NotText::after(valid, "has a NUL byte, like binary data, or UTF-16 without a byte order mark"));
+    }
+    if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        if encoding == UTF_8 {
+            return Err(NotText::after(valid, "has a character in another encoding, such as Windows-1252"));
+        }
+        return Err(NotText::after(valid, "is not valid UTF-16"));
     }
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
-}
-
-fn utf8(bytes: &[u8]) -> Result<String, NotText> {
-    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let valid = String::from_utf8_lossy(&bytes[..error.valid_up_to()]);
-        NotText::after(&valid, "has a character in another encoding, such as Windows-1252")
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
-    const WHY: &str = "is not valid UTF-16";
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::with_capacity(pairs.len());
-    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        let c = decoded.map_err(|_| NotText::after(&text, WHY))?;
-        text.push(c);
-    }
-    if rest.is_empty() { Ok(text) } else { Err(NotText::after(&text, WHY)) }
 }
 
 /// Names a character that looks like a space or like nothing, such as `a no-break space (U+00A0)`. Web pages and word
@@ -84,13 +69,12 @@ mod tests {
     #[test]
     fn encodings_and_line_breaks_give_the_same_text() {
         let clean = "a: é\nb: 🐇\n";
-        for mark in ["", "\u{feff}"] {
-            for end in ["\n", "\r\n", "\r", "\r\n\u{feff}"] {
-                let text = mark.to_owned() + &clean.replace('\n', end);
-                let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-                for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                    assert_eq!(decode(&bytes).as_deref(), Ok(clean), "{bytes:?}");
-                }
+        for end in ["\n", "\r\n", "\r", "\r\n\u{feff}"] {
+            let text = clean.replace('\n', end);
+            let marked = format!("\u{feff}{text}");
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+            for bytes in [text.into(), marked.clone().into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                assert_eq!(decode(&bytes).as_deref(), Ok(clean), "{bytes:?}");
             }
         }
     }
@@ -99,6 +83,7 @@ mod tests {
     fn other_bytes_are_refused_with_line_and_cause() {
         for (bytes, expected) in [
             (&b"a\nb\ncaf\xe9"[..], "line 3 has a character in another encoding"),
+            (b"a\0:\0\xe9\0", "line 1 has a NUL byte, like binary data, or UTF-16 without a byte order mark"),
             (b"a: 1\nb\0:\0", "line 2 has a NUL byte"),
             (b"\xff\xfe\0\0a\0\0\0", "line 1 has a NUL byte"),
             (b"\xff\xfe\n\0a", "line 2 is not valid UTF-16"),

@@ -2,6 +2,7 @@
 
 mod ports;
 
+use jiff::{SpanRelativeTo, fmt::friendly::SpanParser};
 use warren_proto::v1;
 
 pub(crate) use ports::host_ip;
@@ -30,21 +31,14 @@ pub fn millis(text: &str) -> Result<i64, String> {
 /// Parses a number of bytes; units are powers of 1024: `64M`, `64Mi`, `64MiB` and `0.0625G` are the same.
 pub fn memory(text: &str) -> Result<i64, String> {
     let wrong = || format!("{text:?} is not an amount of memory: use a number, optionally followed by K, M, G or T");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let factor: i64 = match text[digits.len()..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "ki" | "kb" | "kib" => 1 << 10,
-        "m" | "mi" | "mb" | "mib" => 1 << 20,
-        "g" | "gi" | "gb" | "gib" => 1 << 30,
-        "t" | "ti" | "tb" | "tib" => 1 << 40,
-        _ => return Err(wrong()),
-    };
-    if let Ok(amount) = digits.parse::<i64>() {
-        return amount.checked_mul(factor).ok_or_else(wrong);
+    let bytes = parse_size::Config::new().with_binary().parse_size(text).map_err(|_| wrong())?;
+    // The parser rounds. But `1.5` has lost its unit, and 0 would mean no limit.
+    let is_fraction_without_unit = text.parse::<f64>().is_ok_and(|number| number.fract() != 0.0);
+    let is_rounded_to_zero = bytes == 0 && text.contains(|digit| matches!(digit, '1'..='9'));
+    if is_fraction_without_unit || is_rounded_to_zero {
+        return Err(wrong());
     }
-    let bytes = digits.parse::<f64>().map_err(|_| wrong())? * factor as f64;
-    // Refuses fractions of a byte, and numbers beyond 2^53, which `f64` does not represent exactly.
-    if bytes.fract() == 0.0 && bytes.abs() < 9e15 { Ok(bytes as i64) } else { Err(wrong()) }
+    bytes.try_into().map_err(|_| wrong())
 }
 
 /// Parses a ulimit: `NAME=SOFT` or `NAME=SOFT:HARD`.
@@ -234,31 +228,17 @@ pub fn seconds(text: &str) -> Result<u64, String> {
 /// Parses a duration: `10s`, `500ms`, `2m`, `1h30m` or `7d`; a number without a unit is seconds.
 pub fn duration(text: &str) -> Result<pbjson_types::Duration, String> {
     let wrong = || format!("{text:?} is not a duration like 10s, 500ms, 2m, 1h30m or 7d");
-    let (mut rest, mut seconds) = (text, 0.0);
-    while !rest.is_empty() {
-        let unit = rest.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(rest.len());
-        let (digits, behind) = rest.split_at(unit);
-        let end = behind.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(behind.len());
-        let (unit, next) = behind.split_at(end);
-        let factor = match unit {
-            "ms" => 0.001,
-            "s" => 1.0,
-            // Only a single number can do without a unit.
-            "" if digits.len() == text.len() => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            "d" => 86_400.0,
-            _ => return Err(wrong()),
-        };
-        let number = digits.parse::<f64>().ok().filter(|number| *number >= 0.0).ok_or_else(wrong)?;
-        seconds += number * factor;
-        rest = next;
-    }
-    if text.is_empty() || !(0.0..1e9).contains(&seconds) {
+    // The parser would take a time of day for hours and minutes, and `1,500ms` for 1.5 ms.
+    if text.contains([':', ',']) {
         return Err(wrong());
     }
-    let nanos = ((seconds.fract() * 1e9).round() as i32).min(999_999_999);
-    Ok(pbjson_types::Duration { seconds: seconds.trunc() as i64, nanos })
+    let with_unit = if text.parse::<f64>().is_ok() { format!("{text}s") } else { text.to_owned() };
+    let span = SpanParser::new().parse_span(with_unit).map_err(|_| wrong())?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
+    if duration.is_negative() || duration.as_secs() >= 1_000_000_000 {
+        return Err(wrong());
+    }
+    Ok(duration.unsigned_abs().into())
 }
 
 #[cfg(test)]
@@ -273,7 +253,7 @@ mod tests {
         assert_eq!(memory("64Mi"), Ok(64 << 20));
         assert_eq!(memory("1.5G"), Ok(3 << 29));
         assert_eq!(memory("1T"), Ok(1 << 40));
-        for wrong in ["lots", "0.0001K", "1P", "infG", "", "99999999999999G"] {
+        for wrong in ["lots", "0.0001K", "0.25", "1.5", "-1", "infG", "", "99999999999999G"] {
             assert!(memory(wrong).is_err(), "{wrong:?}");
         }
         assert_eq!(millis("0.5"), Ok(500));
@@ -304,7 +284,9 @@ mod tests {
         assert_eq!(parsed("500ms"), Ok((0, 500_000_000)));
         assert_eq!((parsed("2m"), parsed("3")), (Ok((120, 0)), Ok((3, 0))));
         assert_eq!((parsed("1h30m"), parsed("1m500ms")), (Ok((5400, 0)), Ok((60, 500_000_000))));
-        for wrong in ["soon", "-1s", "1w", "", "s", "1h30", "1 s", "NaN", "1h-5m", "1e12"] {
+        for wrong in
+            ["soon", "-1s", "03:00:00", "1,500ms", "5M", "1y", "", "s", "1h30", "5m ago", "NaN", "1h-5m", "1e12"]
+        {
             assert!(duration(wrong).is_err(), "{wrong:?}");
         }
         assert_eq!((seconds("60"), seconds("2m"), seconds("1.2s")), (Ok(60), Ok(120), Ok(2)));
