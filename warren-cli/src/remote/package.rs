@@ -53,11 +53,9 @@ impl Package {
             Some((directory, name)) => (directory, Some(name)),
             None => (".", Some(source)),
         };
-        if source
-            .split_once("://")
-            .is_some_and(|(_, rest)| rest.split('/').next().is_some_and(|host| host.contains('@')))
-        {
-            return Err("the package's URL has credentials, which others could see: put them in ~/.netrc".to_owned());
+        // Anywhere in the URL, because a password may have a slash.
+        if source.contains("://") && source.contains('@') {
+            return Err("the package's URL has credentials, which others could see: put them in ~/.netrc, and write any other @ as %40".to_owned());
         }
         if source.starts_with("http://") {
             output::warn("over HTTP, the checksum does not show that the package is genuine: use HTTPS");

@@ -95,7 +95,7 @@ impl DnsHook {
         let shown = url.rsplit('@').next().unwrap_or_default();
         let failure = |why: String| format!("--acme-dns-hook: {shown}: {why}");
         let mut client = outbound::builder(&url);
-        if !url.starts_with("https:") {
+        if !outbound::is_https(&url) {
             // A proxy could read the credentials. No CA certificates are needed, and this machine may have none.
             client = client.no_proxy().tls_certs_only([]);
         }

@@ -12,6 +12,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use ::http::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream::BoxStream};
 use reqwest::{
@@ -437,12 +439,10 @@ fn is_local_address(address: IpAddr) -> bool {
 
 /// Returns the hosts of the proxies that the environment sets.
 fn proxies() -> BTreeSet<String> {
-    let variables = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
-    let host = |proxy: String| {
-        let address = proxy.split_once("://").map_or(proxy.as_str(), |(_, address)| address);
-        Url::parse(&format!("http://{address}")).ok()?.host_str().map(str::to_owned)
-    };
-    variables.into_iter().filter_map(|name| host(std::env::var(name).ok()?)).collect()
+    let matcher = Matcher::from_env();
+    let host = |url: &'static str| Some(matcher.intercept(&Uri::from_static(url))?.uri().host()?.to_owned());
+    // `NO_PROXY` does not name this host.
+    ["https://registry.invalid", "http://registry.invalid"].into_iter().filter_map(host).collect()
 }
 
 /// DNS resolver that returns addresses of this machine and its link only for the configured registry and proxies.

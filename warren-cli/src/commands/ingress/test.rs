@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use http::{
     HeaderName, HeaderValue, Method, Request, Uri,
     header::{HOST, ORIGIN},
-    uri::Authority,
 };
 use serde_json::{Map, Value, json};
 use warren_proto::v1;
@@ -38,24 +37,24 @@ pub(super) fn header(text: &str) -> Result<(HeaderName, HeaderValue), String> {
 /// Splits a URL. The default scheme is HTTP.
 fn parse(url: &str) -> Result<Url, Error> {
     let invalid = |why: &str| Error::Usage(format!("{url:?} is not a URL like https://www.example.com/shop: {why}"));
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let is_https = match scheme {
-        "http" | "tcp" => false,
-        "https" => true,
+    let absolute = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+    // Unlike the crate `url`, this leaves the path as a client would send it.
+    let uri = absolute.parse::<Uri>();
+    let uri = uri.map_err(|_| invalid("it needs a host, and spaces and the like must be encoded, for example as %20"))?;
+    let is_https = match uri.scheme_str() {
+        Some("http" | "tcp") => false,
+        Some("https") => true,
         _ => return Err(invalid("only http, https and tcp are served")),
     };
-    let rest = rest.split('#').next().unwrap_or_default();
-    let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-    if authority.is_empty() || !warren_routing::is_authority(authority) {
+    let Some(authority) = uri.authority().filter(|authority| warren_routing::is_authority(authority.as_str())) else {
         return Err(invalid("it has no valid host"));
-    }
-    let path = if path.is_empty() { "/" } else { path };
-    let path = warren_routing::normalize(path).ok_or_else(|| invalid("its path is ambiguous, and would be refused"))?;
-    let target = format!("{path}{query}").parse::<Uri>();
-    let target = target.map_err(|_| invalid("spaces, quotes and the like must be encoded, for example as %20"))?;
-    let port = authority.parse().ok().and_then(|authority: Authority| authority.port_u16());
-    Ok(Url { is_https, host: warren_routing::host(authority), port, target })
+    };
+
+    let ambiguous = || invalid("its path is ambiguous, and would be refused");
+    let path = warren_routing::normalize(uri.path()).ok_or_else(ambiguous)?;
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let target = format!("{path}{query}").parse().map_err(|_| ambiguous())?;
+    Ok(Url { is_https, host: warren_routing::host(authority.as_str()), port: authority.port_u16(), target })
 }
 
 /// A rule of an ingress: its ingress, its host and its path.

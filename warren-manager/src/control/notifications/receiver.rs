@@ -46,7 +46,7 @@ pub(super) async fn send(
     let failed = |why: String| Undelivered { why: format!("{}: {why}", notifier.host), retry_after: Duration::ZERO };
     let url = vault.open_url(&notifier.id, &notifier.url).map_err(|error| failed(error.to_string()))?;
     let url = String::from_utf8_lossy(&url);
-    let trust = match url.starts_with("https:") {
+    let trust = match outbound::is_https(&url) {
         true => trust(&notifier.ca_certificates).map_err(|error| failed(error.to_string()))?,
         false => Trust::new(CA_SETTING),
     };
@@ -71,7 +71,7 @@ pub(super) async fn send(
 
 async fn request(url: &str, trust: Trust, payload: Option<HttpPayload>) -> reqwest::Result<Response> {
     // Without TLS, a proxy could read the URL.
-    let client = if url.starts_with("https:") { outbound::builder(url) } else { outbound::builder(url).no_proxy() };
+    let client = if outbound::is_https(url) { outbound::builder(url) } else { outbound::builder(url).no_proxy() };
     let client = client
         .tls_backend_preconfigured(trust.client().with_no_client_auth())
         .user_agent(concat!("warren/", env!("CARGO_PKG_VERSION")))

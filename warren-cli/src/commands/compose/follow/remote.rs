@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use url::{Position, Url};
 use percent_encoding::percent_decode_str;
 use tokio::process::Command;
 
@@ -27,6 +28,8 @@ const DEFAULT_USER: &str = "warren";
 /// A user name of this length without a password is a token, as GitHub and Gitea take it. Those of GitLab have 26 characters.
 const MIN_TOKEN: usize = 20;
 
+const ENCODE: &str = "write /, # and @ in a password as %2F, %23 and %40, or use --token-file";
+
 /// A repository.
 pub(super) struct GitRemote {
     /// Without the user and the password of HTTP.
@@ -37,35 +40,41 @@ pub(super) struct GitRemote {
 }
 
 impl GitRemote {
-    pub(super) fn new(url: &str, token_file: Option<PathBuf>) -> Result<Self, Error> {
-        let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
-            if token_file.is_some() {
-                return Err(Error::Usage("--token-file needs a URL that begins with https://".to_owned()));
+    pub(super) fn new(text: &str, token_file: Option<PathBuf>) -> Result<Self, Error> {
+        let usage = |why: &str| Err(Error::Usage(why.to_owned()));
+        let url = match Url::parse(text) {
+            Ok(url) if matches!(url.scheme(), "http" | "https") => url,
+            // The text is not shown: it may have a password.
+            Err(error) if text.contains("://") => return usage(&format!("the URL is invalid ({error}): {ENCODE}")),
+            Ok(url) if url.password().is_some() => return usage("a URL with a password must begin with https://"),
+            _ if token_file.is_some() => return usage("--token-file needs a URL that begins with https://"),
+            _ => {
+                // Git runs in the checkout, where a relative path would mean something else.
+                let url = fs::canonicalize(text).map_or_else(|_| text.to_owned(), |path| path.display().to_string());
+                return Ok(Self { url, user: None, password: None, token_file });
             }
-            if url.split_once("://").is_some_and(|(_, rest)| split_credentials(rest).0.contains(':')) {
-                return Err(Error::Usage("a URL with a password must begin with https://".to_owned()));
-            }
-            // Git runs in the checkout, where a relative path would mean something else.
-            let url = fs::canonicalize(url).map_or_else(|_| url.to_owned(), |path| path.display().to_string());
-            return Ok(Self { url, user: None, password: None, token_file });
         };
-        let (credentials, location) = split_credentials(rest);
-        if location.contains('?') {
-            return Err(Error::Usage(
-                "the URL cannot have a query: put a token in a file, for --token-file".to_owned(),
-            ));
+        if url.query().is_some() {
+            return usage("the URL cannot have a query: put a token in a file, for --token-file");
         }
-        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        // A `/` or `#` in a password ends the host early, and the rest of the password would be shown and stored.
+        let location = &url[Position::BeforeHost..];
+        if location.contains('@') {
+            return usage(&format!("the URL has an @ after its host: {ENCODE}"));
+        }
+        let location = format!("{}://{location}", url.scheme());
+
+        let (user, password) = (url.username(), url.password().unwrap_or_default());
         let decoded =
             |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).decode_utf8_lossy().into_owned());
         let (user, password) = match (decoded(user), decoded(password)) {
             (Some(token), None) if token.len() >= MIN_TOKEN && token_file.is_none() => (None, Some(token)),
             both => both,
         };
-        if scheme == "http" && (password.is_some() || token_file.is_some()) {
+        if url.scheme() == "http" && (password.is_some() || token_file.is_some()) {
             output::warn("over HTTP, the token is not encrypted: use HTTPS");
         }
-        Ok(Self { url: format!("{scheme}://{location}"), user, password, token_file })
+        Ok(Self { url: location, user, password, token_file })
     }
 
     /// Runs Git in a directory, and returns its output.
@@ -118,17 +127,6 @@ impl GitRemote {
     }
 }
 
-/// Splits what follows `https://` into credentials, which may be empty, and the rest.
-fn split_credentials(text: &str) -> (&str, &str) {
-    let authority = text.split('/').next().unwrap_or_default();
-    if let Some(at) = authority.rfind('@') {
-        return (&text[..at], &text[at + 1..]);
-    }
-    // People paste passwords without escaping their slashes. Then what seems to be the port is no number.
-    let has_bad_port =
-        !authority.ends_with(']') && authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err());
-    text.rsplit_once('@').filter(|_| has_bad_port).unwrap_or(("", text))
-}
 
 #[cfg(test)]
 mod tests {
@@ -141,15 +139,15 @@ mod tests {
             ("https://ada@git.example.com/a/shop.git", Some("ada"), None),
             ("https://a-token-of-some-length@git.example.com/a/shop.git", None, Some("a-token-of-some-length")),
             ("https://ci:a%40b@git.example.com/a/shop.git", Some("ci"), Some("a@b")),
-            ("https://ci:a/b@c:d@git.example.com/a/shop.git", Some("ci"), Some("a/b@c:d")),
+            ("https://ci:a%2Fb@c:d@git.example.com/a/shop.git", Some("ci"), Some("a/b@c:d")),
         ] {
             let remote = GitRemote::new(url, None).expect("valid");
             assert_eq!(remote.url, "https://git.example.com/a/shop.git");
             assert_eq!((remote.user.as_deref(), remote.password.as_deref()), (user, password));
         }
-        let url = "https://git.example.com:8443/a/shop@v2.git";
+        let url = "https://git.example.com:8443/a/shop.git";
         assert_eq!(GitRemote::new(url, None).expect("valid").url, url);
-        for url in ["htp://ada:secret@git.example.com/shop.git", "https://git.example.com/shop.git?token=secret"] {
+        for url in ["htp://ada:secret@git.example.com/shop.git", "https://git.example.com/shop.git?token=secret", "https://ada:a/secret@git.example.com/shop.git", "https://ada:12/secret@git.example.com/shop.git", "https://ada:#secret@git.example.com/shop.git"] {
             assert!(GitRemote::new(url, None).is_err_and(|error| !error.to_string().contains("secret")), "{url}");
         }
     }
