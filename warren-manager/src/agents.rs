@@ -21,7 +21,7 @@ use warren_proto::v1::{self, agent_message, dispatcher_server, manager_message};
 use warren_telemetry::signals;
 
 use crate::{
-    agents::pace::{Pace, TokenBucket},
+    agents::pace::{Pace, Throttle},
     caller::Caller,
     clock::Timestamp,
     control::{
@@ -281,7 +281,7 @@ impl Dispatcher {
             let (dispatcher, node, hostname) = (self.clone(), node.clone(), hostname.to_owned());
             move |snapshot| dispatcher.add_telemetry(session, &node, &hostname, snapshot)
         });
-        let mut allowance = TokenBucket::new(MESSAGES);
+        let allowance = Throttle::new(MESSAGES);
         loop {
             let message = match from.message().await {
                 Ok(Some(message)) => {

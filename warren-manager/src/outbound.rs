@@ -3,9 +3,6 @@
 use std::{net::IpAddr, time::Duration};
 
 use reqwest::{ClientBuilder, Url, redirect};
-use time::{OffsetDateTime, format_description::well_known::Rfc2822};
-
-use crate::clock::Timestamp;
 
 /// Timeout of looking up a host, connecting and TLS together. Each of the host's addresses gets a share of it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,17 +24,6 @@ pub(crate) fn is_loopback(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
-}
-
-/// Reads the header `Retry-After`: a number of seconds, or a date.
-pub(crate) fn parse_retry_after(value: &str, now: Timestamp) -> Option<Timestamp> {
-    let (from, seconds) = match value.trim().parse() {
-        Ok(seconds) => (now, seconds),
-        Err(_) => {
-            (Timestamp(0), OffsetDateTime::parse(value.trim(), &Rfc2822).ok()?.unix_timestamp().try_into().unwrap_or(0))
-        }
-    };
-    Some(from.after(Duration::from_secs(seconds)))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use data_encoding::HEXLOWER;
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
@@ -75,7 +76,7 @@ impl Shared {
     /// A digest of the trace, which identifies the run.
     pub(crate) fn digest(&self) -> String {
         let digest = self.inner().trace.clone().finalize();
-        digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&digest[..8])
     }
 
     pub(crate) fn manager_runs(&self, id: u64, running: Running) {
@@ -158,11 +159,6 @@ impl Shared {
     /// Returns the managers to which a write of a stack was sent since the last call.
     pub(crate) fn take_stack_writers(&self) -> BTreeSet<String> {
         std::mem::take(&mut self.inner().stack_writers)
-    }
-
-    /// Whether the cluster has been upgraded to the newest schema.
-    pub(crate) fn has_newest_schema(&self) -> bool {
-        self.managers().values().any(|running| running.state.borrow().schema() == SCHEMA)
     }
 
     pub(crate) fn operator_is_done(&self) {

@@ -8,11 +8,12 @@ use std::{
     time::Duration,
 };
 
+use data_encoding::HEXLOWER;
 use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use sha2::{Digest as _, Sha256};
 use turmoil::Sim;
-use warren_manager::state::{ContainerState, Mode, OLDEST_WRITTEN_SCHEMA, SCHEMA, State};
+use warren_manager::state::{ContainerState, Mode, OLDEST_RUNNING_SCHEMA, SCHEMA, State};
 use warren_spec::Stack;
 
 use crate::{
@@ -137,7 +138,7 @@ fn machine(number: usize) -> String {
 
 fn digest(state: &State) -> Result<String, String> {
     let bytes = state.to_bytes().map_err(|error| error.to_string())?;
-    Ok(Sha256::digest(&bytes).iter().take(8).map(|byte| format!("{byte:02x}")).collect())
+    Ok(HEXLOWER.encode(&Sha256::digest(&bytes)[..8]))
 }
 
 /// Runs a seed and returns the digest of its trace.
@@ -148,7 +149,7 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
     let shared = Shared::new((1..=managers).collect(), is_verbose);
     // Half of the clusters are upgraded during the run, one manager after the other.
     if dice.random_bool(0.5) {
-        let schema = dice.random_range(OLDEST_WRITTEN_SCHEMA..SCHEMA);
+        let schema = dice.random_range(OLDEST_RUNNING_SCHEMA..SCHEMA);
         // The first manager creates the cluster, so its schema must be one that all support. Managers that join later
         // run the new version, because the others may already have raised the schema.
         for id in (1..=managers).filter(|id| *id == 1 || dice.random_bool(0.7)) {
@@ -422,7 +423,7 @@ impl World<'_> {
     fn interrupt_stack_write(&mut self) -> Result<(), String> {
         self.shared.take_stack_writers();
         let end = self.sim.elapsed() + Duration::from_secs(1);
-        while self.shared.has_newest_schema() && self.sim.elapsed() < end {
+        while self.sim.elapsed() < end {
             self.advance(TICK)?;
             let writers = self.shared.take_stack_writers();
             if let Some(leader) = self.shared.leader().map(manager_name).filter(|leader| writers.contains(leader)) {
@@ -568,9 +569,8 @@ impl World<'_> {
 
     fn is_converged(&self) -> Result<(), String> {
         let done = self.shared.operators_done();
-        let working = if self.shared.has_newest_schema() { OPERATORS } else { SERVICE_OPERATORS };
-        if done < working {
-            return Err(format!("{done} of {working} operators were answered"));
+        if done < OPERATORS {
+            return Err(format!("{done} of {OPERATORS} operators were answered"));
         }
         let managers = self.shared.managers();
         let members = self.shared.members();

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use data_encoding::HEXLOWER;
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::AddressScope;
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
@@ -82,7 +83,7 @@ fn digest(rules: &Rules, shown: &str) -> String {
     use sha2::{Digest as _, Sha256};
 
     let hash = Sha256::new().chain_update(rules.to_string()).chain_update([0]).chain_update(shown).finalize();
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash)
 }
 
 /// Waits until the task has ended. Without a task, waits forever.

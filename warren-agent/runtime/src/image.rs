@@ -13,6 +13,7 @@ use containerd_client::{
     tonic::Code,
     types::Descriptor,
 };
+use data_encoding::HEXLOWER;
 use oci_spec::image as oci;
 use sha2::{Digest as _, Sha256};
 use warren_agent_host::disk;
@@ -342,7 +343,7 @@ fn chain_id(parent: &str, diff_id: &str) -> String {
         return diff_id.to_owned();
     }
     let digest = Sha256::digest(format!("{parent} {diff_id}"));
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = HEXLOWER.encode(&digest);
     format!("sha256:{hex}")
 }
 

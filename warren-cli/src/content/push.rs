@@ -16,7 +16,6 @@ use crate::{client::ClientArguments, error::Error, objects, output};
 pub(crate) use blob::Blob;
 pub(crate) use engine::Engine;
 pub(crate) use plan::PlannedImage;
-use retry::Retries;
 #[cfg(feature = "node")]
 pub(crate) use store::ImageStore;
 pub(crate) use transfer::upload;
@@ -43,12 +42,12 @@ pub(crate) async fn publish(
         output::warn(&format!("no node can run {shown}: it is for {own}, and the nodes are {nodes}"));
     }
     let request = v1::PutImageRequest { name, digest };
-    let mut retries = Retries::default();
+    let mut retries = retry::RETRIES;
     loop {
         let put = async { Ok::<_, Error>(client.images().await?.put_image(request.clone()).await?) };
         match put.await {
             Ok(response) => return Ok(response.into_inner().image.unwrap_or_default()),
-            Err(error) => retries.wait(error).await?,
+            Err(error) => retry::wait(&mut retries, error).await?,
         }
     }
 }

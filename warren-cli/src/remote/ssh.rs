@@ -177,8 +177,8 @@ fn for_ssh(destination: &str) -> String {
 
 /// Returns the input for `sh`. It reads all of it before it runs any, so a lost connection runs no half of a script.
 fn program(script: &str, variables: &[(&str, &str)]) -> String {
-    let assignments = variables.iter().map(|(name, value)| format!("{name}='{}'\n", value.replace('\'', r"'\''")));
-    let assignments: String = assignments.collect();
+    let quoted = |value| shlex::Quoter::new().allow_nul(true).quote(value).expect("only NUL can be refused");
+    let assignments: String = variables.iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect();
     format!("{{\nPATH=$PATH:/usr/sbin:/sbin\necho {BEGINNING}\n{assignments}{script}\n}} </dev/null\n")
 }
 

@@ -13,7 +13,7 @@ use warren_certificate::Trust;
 use super::renewal;
 use crate::{
     clock::{Environment, Timestamp},
-    outbound::{builder, parse_retry_after},
+    outbound::builder,
 };
 
 /// Longest delay that a server can ask for, in seconds: a year.
@@ -89,8 +89,9 @@ impl HttpClient for Client {
             let (status, headers) = (response.parts.status, &response.parts.headers);
             if status.is_client_error() || status.is_server_error() {
                 let header = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-                if let Some(until) = header.and_then(|value| parse_retry_after(value, environment.now())) {
-                    retry_after.set(until);
+                let now = environment.now();
+                if let Some(delay) = header.and_then(|value| warren_backoff::retry_after(value, now.to_system())) {
+                    retry_after.set(now.after(delay));
                 }
             }
             Ok(response)
@@ -112,11 +113,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_say_in_three_ways_how_long_to_wait() {
-        let (now, at) = (Timestamp(5000), Some(Timestamp(784_111_777_000)));
-        assert_eq!(parse_retry_after("120", now), Some(Timestamp(125_000)));
-        assert_eq!(parse_retry_after(" Sun, 06 Nov 1994 08:49:37 GMT", now), at);
-        assert_eq!(parse_retry_after("soon", now), None);
+    fn an_error_may_say_how_long_to_wait() {
+        let at = Some(Timestamp(784_111_777_000));
         let limit = "too many certificates (5) issued, retry after 1994-11-06 08:49:37 UTC: see https://ca/limits";
         assert_eq!(retry_time(limit), at);
         assert_eq!(retry_time("retry after lunch"), None);

@@ -1,9 +1,23 @@
-//! Rate limits, implemented as token buckets.
+//! Rate limits by tokio's clock, which the simulation and tests control.
 
-use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
+use std::{
+    hash::Hash,
+    num::NonZeroU32,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
+use governor::{
+    Quota, RateLimiter,
+    clock::Clock,
+    state::{InMemoryState, NotKeyed, keyed::HashMapStateStore},
+};
+
+/// The fewest keys at which those that have not been used lately are forgotten.
+const TIDY: usize = 1024;
 
 /// A rate limit: `burst` times at once, then once per `pause`.
 #[derive(Clone, Copy, Debug)]
@@ -14,81 +28,66 @@ pub(crate) struct Pace {
     pub pause: Duration,
 }
 
-/// The token bucket of a rate limit.
-#[derive(Debug)]
-pub(crate) struct TokenBucket {
-    pace: Pace,
-    left: f64,
-    at: Instant,
+impl Pace {
+    fn quota(self) -> Quota {
+        let quota = Quota::with_period(self.pause).expect("each pace has a pause");
+        quota.allow_burst(NonZeroU32::new(self.burst).expect("each pace has a burst"))
+    }
 }
 
-impl TokenBucket {
+#[derive(Clone, Copy, Debug)]
+struct TokioClock;
+
+impl Clock for TokioClock {
+    type Instant = Instant;
+
+    fn now(&self) -> Instant {
+        tokio::time::Instant::now().into_std()
+    }
+}
+
+/// A rate limit that delays its caller.
+#[derive(Debug)]
+pub(crate) struct Throttle {
+    burst: u32,
+    limiter: RateLimiter<NotKeyed, InMemoryState, TokioClock>,
+}
+
+impl Throttle {
     pub(crate) fn new(pace: Pace) -> Self {
-        Self { pace, left: f64::from(pace.burst), at: Instant::now() }
+        Self { burst: pace.burst, limiter: RateLimiter::direct_with_clock(pace.quota(), TokioClock) }
     }
 
-    /// Refills the bucket for the time since the last call.
-    fn earn(&mut self) {
-        let now = Instant::now();
-        let earned = (now - self.at).as_secs_f64() / self.pace.pause.as_secs_f64();
-        self.left = (self.left + earned).min(f64::from(self.pace.burst));
-        self.at = now;
-    }
-
-    /// Takes one token if there is one.
-    fn take(&mut self) -> bool {
-        self.earn();
-        let allowed = self.left >= 1.0;
-        if allowed {
-            self.left -= 1.0;
+    /// Waits until `count` times are allowed, or a whole burst if that is less.
+    pub(crate) async fn wait_for(&self, count: u32) {
+        let Some(count) = NonZeroU32::new(count.min(self.burst)) else { return };
+        while let Err(not_until) = self.limiter.check_n(count).expect("it is at most a burst") {
+            tokio::time::sleep(not_until.wait_time_from(TokioClock.now())).await;
         }
-        allowed
-    }
-
-    /// Takes `count` tokens, at most `burst`, and waits until they are earned.
-    pub(crate) async fn wait_for(&mut self, count: u32) {
-        self.earn();
-        self.left -= f64::from(count.min(self.pace.burst));
-        if self.left < 0.0 {
-            tokio::time::sleep(self.pace.pause.mul_f64(-self.left)).await;
-        }
-    }
-
-    fn is_whole(&mut self) -> bool {
-        self.earn();
-        self.left >= f64::from(self.pace.burst)
     }
 }
 
 /// A separate rate limit for each key. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct RateLimits<K> {
-    pace: Pace,
-    each: Arc<Mutex<Each<K>>>,
+pub(crate) struct RateLimits<K: Clone + Eq + Hash> {
+    limiter: Arc<RateLimiter<K, HashMapStateStore<K>, TokioClock>>,
+    /// The number of keys at which the next ones are forgotten.
+    tidy_at: Arc<AtomicUsize>,
 }
-
-#[derive(Debug)]
-struct Each<K> {
-    of: HashMap<K, TokenBucket>,
-    /// The number of entries at which full buckets are removed.
-    tidy_at: usize,
-}
-
-const TIDY: usize = 1024;
 
 impl<K: Clone + Eq + Hash> RateLimits<K> {
     pub(crate) fn new(pace: Pace) -> Self {
-        Self { pace, each: Arc::new(Mutex::new(Each { of: HashMap::new(), tidy_at: TIDY })) }
+        let limiter = Arc::new(RateLimiter::hashmap_with_clock(pace.quota(), TokioClock));
+        Self { limiter, tidy_at: Arc::new(TIDY.into()) }
     }
 
-    /// Whether this key is within its rate limit. If so, takes one of its tokens.
-    pub(crate) fn allows(&self, whose: &K) -> bool {
-        let mut each = self.each.lock();
-        if each.of.len() >= each.tidy_at {
-            each.of.retain(|_, allowance| !allowance.is_whole());
-            each.tidy_at = TIDY.max(each.of.len() * 2);
+    /// Whether this key is within its rate limit. If so, counts one time for it.
+    pub(crate) fn allows(&self, key: &K) -> bool {
+        if self.limiter.len() >= self.tidy_at.load(Ordering::Relaxed) {
+            self.limiter.retain_recent();
+            self.tidy_at.store(TIDY.max(self.limiter.len() * 2), Ordering::Relaxed);
         }
-        each.of.entry(whose.clone()).or_insert_with(|| TokenBucket::new(self.pace)).take()
+        self.limiter.check_key(key).is_ok()
     }
 }
 
@@ -119,13 +118,13 @@ mod tests {
         }
         tokio::time::advance(Duration::from_secs(10)).await;
         assert!(paces.allows(&TIDY));
-        assert_eq!(paces.each.lock().of.len(), 1);
+        assert_eq!(paces.limiter.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_empty_token_bucket_delays_its_caller() {
-        let mut allowance = TokenBucket::new(PACE);
-        let began = Instant::now();
+    async fn a_throttle_delays_its_caller() {
+        let allowance = Throttle::new(PACE);
+        let began = tokio::time::Instant::now();
         for _ in 0..3 {
             allowance.wait_for(1).await;
         }

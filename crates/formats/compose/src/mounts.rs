@@ -383,7 +383,10 @@ fn tmpfs(field: &Field<'_>) -> v1::Mount {
             ("gid", id) => mount.gid = number(id),
             ("size", size) if size.ends_with('%') => mount.size_percent = number(size.trim_end_matches('%')),
             ("ro", "") => mount.read_only = true,
-            ("size", size) => mount.size_bytes = field.require(warren_manifest::parse::memory(size).ok(), "size must be like 64m").unwrap_or(0),
+            ("size", size) => {
+                mount.size_bytes =
+                    field.require(warren_manifest::parse::memory(size).ok(), "size must be like 64m").unwrap_or(0)
+            }
             ("mode", mode) => {
                 mount.mode = field.require(u32::from_str_radix(mode, 8).ok(), "mode must be like 1777").unwrap_or(0);
             }
@@ -392,4 +395,3 @@ fn tmpfs(field: &Field<'_>) -> v1::Mount {
     }
     mount
 }
-

@@ -7,20 +7,21 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc,   
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex};
+use data_encoding::HEXLOWER;
 use http::{Request, Response, StatusCode, header::CONNECTION};
 use hyper::{
     body::Incoming,
     client::conn::{TrySendError, http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};
 use tokio::{net::TcpStream, time::timeout};
@@ -202,7 +203,6 @@ pub(crate) struct Endpoint {
 /// Counts a request in progress until dropped.
 pub(crate) type Load = Arc<()>;
 
-
 /// Whether this looks like what some servers send when they close an idle connection, instead of a response.
 fn is_idle_timeout(response: &Response<Incoming>) -> bool {
     response.status() == StatusCode::REQUEST_TIMEOUT && has_word(response.headers(), &CONNECTION, "close")
@@ -235,7 +235,7 @@ impl Endpoint {
             service,
             name,
             is_local,
-            cookie: hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect(),
+            cookie: HEXLOWER.encode(&hash[..8]),
             idle: Mutex::default(),
             shared: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),

@@ -3,11 +3,10 @@
 use std::{
     net::SocketAddr,
     pin::pin,
-    sync::{Arc,  },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{
@@ -20,6 +19,7 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use warren_proto::v1;
@@ -403,8 +403,8 @@ impl Proxy {
             return Ok(Box::pin(ui.respond(request, client, &accepted.authority)).await);
         }
         let is_sticky = route.policy.selection.balancing == v1::Balancing::Cookie;
-        let session = || headers::sticky(request.headers()).find(|cookie| route.has_session(cookie));
-        let cookie = is_sticky.then(session).flatten().map(str::to_owned);
+        let session = || headers::sticky(request.headers()).find(|cookie| route.has_session(cookie.value()));
+        let cookie = is_sticky.then(session).flatten().map(|cookie| cookie.value().to_owned());
         let key = route.policy.hash_key.as_ref().map(|key| key.of(request.headers(), client.address(), &accepted.path));
         let affinity = Affinity { cookie: cookie.as_deref(), key: key.unwrap_or_default() };
         let first = route.target(affinity);

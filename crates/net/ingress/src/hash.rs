@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use siphasher::sip::SipHasher13;
 use warren_proto::v1;
 
@@ -71,20 +71,20 @@ impl HashKey {
     /// Returns the key of a request's header, cookie or path; `None` if it is missing, or if the key is the client's
     /// address.
     pub(crate) fn of_attribute(&self, headers: &HeaderMap, path: &str) -> Option<Key> {
-        let value = match self {
+        let key = |value: &[u8]| (!value.is_empty()).then(|| Key::new(value));
+        match self {
             Self::Client => None,
-            Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
-            Self::Cookie(name) => headers::cookie(headers, name).next(),
-            Self::Path => path.split('?').next().map(str::as_bytes),
-        };
-        value.filter(|value| !value.is_empty()).map(Key::new)
+            Self::Header(name) => key(headers.get(name)?.as_bytes()),
+            Self::Cookie(name) => key(headers::cookies_named(headers, name).next()?.value().as_bytes()),
+            Self::Path => key(path.split('?').next()?.as_bytes()),
+        }
     }
 
     /// Whether a request has the header or cookie more than once. Servers differ in which one they use.
     pub(crate) fn is_ambiguous(&self, headers: &HeaderMap) -> bool {
         match self {
             Self::Header(name) => headers.get_all(name).iter().nth(1).is_some(),
-            Self::Cookie(name) => headers::cookie(headers, name).nth(1).is_some(),
+            Self::Cookie(name) => headers::cookies_named(headers, name).nth(1).is_some(),
             Self::Client | Self::Path => false,
         }
     }
@@ -92,6 +92,8 @@ impl HashKey {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use http::header::COOKIE;
 
     use super::*;

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use cookie::Cookie;
 use http::{
     HeaderMap, HeaderValue,
     header::{CONNECTION, COOKIE, HOST, HeaderName, LOCATION, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
@@ -111,24 +112,20 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Beginning of the names of the cookies for sticky sessions.
 const STICKY: &str = "warren-container-";
 
-/// Returns the names and values of all cookies. Browsers send any bytes that a site has set, not only ASCII.
-fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let pairs = headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
-    pairs.filter_map(|pair| {
-        let mut parts = pair.trim_ascii().splitn(2, |byte| *byte == b'=');
-        parts.next().zip(parts.next())
-    })
+/// Returns all cookies that have a name and a value. Browsers send any bytes that a site has set, not only UTF-8.
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = Cookie<'_>> {
+    let lines = headers.get_all(COOKIE).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+    lines.flat_map(Cookie::split_parse).flatten()
 }
 
-/// Returns the values of all cookies with this name.
-pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
-    cookies(headers).filter(move |(known, _)| *known == name.as_bytes()).map(|(_, value)| value)
+/// Returns all cookies with this name.
+pub(crate) fn cookies_named<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = Cookie<'a>> {
+    cookies(headers).filter(move |cookie| cookie.name() == name)
 }
 
-/// Returns the values of the client's cookies for sticky sessions, including those for other services on the same host.
-pub(crate) fn sticky(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let own = cookies(headers).filter(|(name, _)| name.starts_with(STICKY.as_bytes()));
-    own.filter_map(|(_, value)| str::from_utf8(value).ok())
+/// Returns the client's cookies for sticky sessions, including those for other services on the same host.
+pub(crate) fn sticky(headers: &HeaderMap) -> impl Iterator<Item = Cookie<'_>> {
+    cookies(headers).filter(|cookie| cookie.name().starts_with(STICKY))
 }
 
 /// Adds the cookie for sticky sessions to a response. It lasts as long as the browser's session. `target` is the
@@ -317,9 +314,9 @@ mod tests {
     fn a_cookie_that_is_not_ascii_does_not_hide_others() {
         let line = HeaderValue::from_bytes(b"name=Jos\xe9; session=a=b; warren-container-web=7").expect("valid");
         let headers = HeaderMap::from_iter([(COOKIE, line)]);
-        assert_eq!(cookie(&headers, "name").collect::<Vec<_>>(), [b"Jos\xe9"]);
-        assert_eq!(cookie(&headers, "session").collect::<Vec<_>>(), [b"a=b"]);
-        assert_eq!(sticky(&headers).collect::<Vec<_>>(), ["7"]);
+        assert_eq!(cookies_named(&headers, "name").count(), 1);
+        assert_eq!(cookies_named(&headers, "session").collect::<Vec<_>>(), [Cookie::new("session", "a=b")]);
+        assert_eq!(sticky(&headers).collect::<Vec<_>>(), [Cookie::new("warren-container-web", "7")]);
     }
 
     #[test]

@@ -4,23 +4,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use proxy_header::{Error, ParseConfig, ProxiedAddress, ProxyHeader};
+
 /// Maximum length of a header in bytes. The addresses need 52; load balancers may add some hundred bytes of extensions,
 /// which are ignored.
 pub(crate) const MAX_LENGTH: usize = 4096;
-/// Maximum length of a header of version 1 in bytes.
-const MAX_LINE: usize = 107;
 /// First bytes of a header of version 1.
 const TEXT: &[u8] = b"PROXY ";
 /// First bytes of a header of version 2.
 const BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, and whose connection it is: the load balancer's own one, or that of a client.
-const LOCAL: u8 = 0x20;
-const PROXIED: u8 = 0x21;
-/// Protocol and address family.
-const TCP4: u8 = 0x11;
-const TCP6: u8 = 0x21;
-/// Length of a header of version 2 without addresses and extensions.
-const FIXED: usize = 16;
 
 /// Both ends of a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,93 +43,35 @@ pub(crate) enum Start {
 /// Reads the first bytes of a connection.
 pub(crate) fn read(first: &[u8]) -> Start {
     let begins_with = |signature: &[u8]| first.iter().zip(signature).all(|(byte, expected)| byte == expected);
-    if begins_with(TEXT) {
-        read_text(first)
-    } else if begins_with(BINARY) {
-        read_binary(first)
-    } else {
-        Start::Data
+    if !begins_with(TEXT) && !begins_with(BINARY) {
+        return Start::Data;
     }
-}
-
-/// Reads a header of version 1, like `PROXY TCP4 203.0.113.7 192.0.2.1 4711 80`.
-fn read_text(first: &[u8]) -> Start {
-    let line = &first[..first.len().min(MAX_LINE)];
-    let Some(end) = line.windows(2).position(|end| end == b"\r\n") else {
-        return if line.len() < MAX_LINE { Start::Incomplete } else { Start::Invalid };
-    };
-    let length = end + 2;
-    let text = String::from_utf8_lossy(&line[..end]);
-    let words: Vec<&str> = text.split(' ').collect();
-    let addresses = match words[..] {
-        ["PROXY", "UNKNOWN", ..] => return Start::Header { length, addresses: None },
-        ["PROXY", family @ ("TCP4" | "TCP6"), client, destination, client_port, port] => {
-            let address = |ip: &str, port: &str| {
-                let ip = ip.parse::<IpAddr>().ok().filter(|ip| ip.is_ipv4() == (family == "TCP4"));
-                ip.zip(port.parse().ok()).map(SocketAddr::from)
-            };
-            address(client, client_port).zip(address(destination, port))
+    // The parser would go on waiting for the fields that a line lacks.
+    let is_whole_line = first.starts_with(TEXT) && first.contains(&b'\n');
+    let may_go_on = !is_whole_line && first.len() < MAX_LENGTH;
+    match ProxyHeader::parse(first, ParseConfig::default()) {
+        Ok((header, length)) if length <= MAX_LENGTH => {
+            let addresses = header.proxied_address();
+            let addresses = addresses.map(|ends| Addresses { client: ends.source, destination: ends.destination });
+            Start::Header { length, addresses }
         }
-        _ => None,
-    };
-    header(length, addresses)
-}
-
-/// Returns a header with the addresses of the client and of its destination; invalid without them.
-fn header(length: usize, addresses: Option<(SocketAddr, SocketAddr)>) -> Start {
-    match addresses {
-        Some((client, destination)) => Start::Header { length, addresses: Some(Addresses { client, destination }) },
-        None => Start::Invalid,
-    }
-}
-
-/// Reads a header of version 2.
-fn read_binary(first: &[u8]) -> Start {
-    let Some(&[command, family, high, low]) = first.get(BINARY.len()..FIXED) else { return Start::Incomplete };
-    let length = FIXED + usize::from(u16::from_be_bytes([high, low]));
-    if length > MAX_LENGTH {
-        return Start::Invalid;
-    }
-    let Some(rest) = first.get(FIXED..length) else { return Start::Incomplete };
-    match (command, family) {
-        (PROXIED, TCP4) => header(length, addresses::<4>(rest)),
-        (PROXIED, TCP6) => header(length, addresses::<16>(rest)),
-        // A connection of the load balancer itself, or of a client without an IP address.
-        (LOCAL | PROXIED, _) => Start::Header { length, addresses: None },
+        Err(Error::BufferTooShort) if may_go_on => Start::Incomplete,
         _ => Start::Invalid,
     }
 }
 
-/// Reads the IP addresses of the client and of its destination, which have `N` bytes each, and then their ports.
-fn addresses<const N: usize>(bytes: &[u8]) -> Option<(SocketAddr, SocketAddr)>
-where
-    IpAddr: From<[u8; N]>,
-{
-    let (client, rest) = bytes.split_first_chunk::<N>()?;
-    let (destination, rest) = rest.split_first_chunk::<N>()?;
-    let (client_port, rest) = rest.split_first_chunk()?;
-    let address = |ip: &[u8; N], port: &[u8; 2]| SocketAddr::new(IpAddr::from(*ip), u16::from_be_bytes(*port));
-    Some((address(client, client_port), address(destination, rest.first_chunk()?)))
-}
-
 /// Returns a header of version 2.
-pub(crate) fn write(Addresses { client, destination: to }: Addresses) -> Vec<u8> {
-    let (family, addresses) = match (client.ip().to_canonical(), to.ip().to_canonical()) {
-        (IpAddr::V4(client), IpAddr::V4(to)) => (TCP4, [client.octets(), to.octets()].concat()),
-        (client, to) => (TCP6, [client, to].map(octets).concat()),
+pub(crate) fn write(Addresses { client, destination }: Addresses) -> Vec<u8> {
+    // Both addresses must be of one family.
+    let is_v4 = client.ip().to_canonical().is_ipv4() && destination.ip().to_canonical().is_ipv4();
+    let in_family = |address: SocketAddr| match address.ip().to_canonical() {
+        IpAddr::V4(ip) if !is_v4 => SocketAddr::from((ip.to_ipv6_mapped(), address.port())),
+        ip => SocketAddr::from((ip, address.port())),
     };
-    let ports = [client.port().to_be_bytes(), to.port().to_be_bytes()].concat();
-    // Both addresses and ports need at most 36 bytes.
-    let length = (addresses.len() + ports.len()) as u16;
-    [BINARY, &[PROXIED, family], &length.to_be_bytes(), &addresses, &ports].concat()
-}
-
-/// Returns an address as an IPv6 address.
-fn octets(address: IpAddr) -> [u8; 16] {
-    match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
-        IpAddr::V6(address) => address.octets(),
-    }
+    let header = ProxyHeader::with_address(ProxiedAddress::stream(in_family(client), in_family(destination)));
+    let mut bytes = Vec::new();
+    header.encode_v2(&mut bytes).expect("the addresses are of one family");
+    bytes
 }
 
 #[cfg(test)]
@@ -145,6 +79,9 @@ mod tests {
     use std::net::Ipv6Addr;
 
     use super::*;
+
+    /// Maximum length of a header of version 1 in bytes.
+    const MAX_LINE: usize = 107;
 
     /// Returns a header of version 2, followed by data.
     fn binary(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {

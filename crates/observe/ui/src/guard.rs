@@ -5,6 +5,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
+use cookie::Cookie;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 /// The port in the browser's address bar. Behind `ssh -L`, it need not be the gateway's.
@@ -64,10 +65,9 @@ pub(crate) fn is_same_origin<B>(request: &http::Request<B>, origin: &str) -> boo
 /// Returns the values of all cookies with this name. Those of other servers on the host need not be ASCII, and may have the
 /// same name.
 pub(crate) fn cookies(request: &HeaderMap, name: &str) -> Vec<String> {
-    let all = request.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let value =
-        |cookie| Some(str::from_utf8(cookie).ok()?.trim_ascii().strip_prefix(name)?.strip_prefix('=')?.to_owned());
-    all.filter_map(value).collect()
+    let lines = request.get_all(header::COOKIE).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+    let all = lines.flat_map(Cookie::split_parse).flatten();
+    all.filter(|cookie| cookie.name() == name).map(|cookie| cookie.value().to_owned()).collect()
 }
 
 fn admit(request: &Request) -> Result<BrowserPort, &'static str> {

@@ -13,9 +13,10 @@ use std::{
 };
 
 use ::http::Uri;
-use hyper_util::client::proxy::matcher::Matcher;
 use bytes::{Bytes, BytesMut};
+use data_encoding::HEXLOWER;
 use futures::{StreamExt as _, stream::BoxStream};
+use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::{
     Method, Response, StatusCode, Url,
     dns::{Addrs, Name, Resolve, Resolving},
@@ -162,7 +163,7 @@ impl Client {
         let announced = announced_digest(&response);
         let bytes = read_at_most(response, MAX_MANIFEST, "its manifest").await?;
         let expected = if warren_spec::is_digest(reference) { Some(reference.to_owned()) } else { announced };
-        let own = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
+        let own = format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(&bytes)));
         match expected {
             Some(expected) => {
                 let mut digest = Verifier::new(&expected);
@@ -319,7 +320,7 @@ fn busy(response: &Response) -> Failure {
         StatusCode::TOO_MANY_REQUESTS => "too many requests, rate limit reached (HTTP 429)".to_owned(),
         status => format!("HTTP status {}", status.as_u16()),
     };
-    match header_text(response, "retry-after").and_then(|value| retry::requested_delay(value, SystemTime::now())) {
+    match header_text(response, "retry-after").and_then(|value| warren_backoff::retry_after(value, SystemTime::now())) {
         Some(delay) => Failure::Busy(format!("{why}; retry after {} s", delay.as_secs()), delay),
         None => Failure::Busy(why, Duration::ZERO),
     }
@@ -403,15 +404,11 @@ impl Verifier {
 
     fn matches(self) -> bool {
         let own = match self.digest {
-            Digest::Sha256(digest) => format!("sha256:{}", hex(&digest.finalize())),
-            Digest::Sha512(digest) => format!("sha512:{}", hex(&digest.finalize())),
+            Digest::Sha256(digest) => format!("sha256:{}", HEXLOWER.encode(&digest.finalize())),
+            Digest::Sha512(digest) => format!("sha512:{}", HEXLOWER.encode(&digest.finalize())),
         };
         own == self.expected
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A host without its port.
@@ -441,7 +438,7 @@ fn is_local_address(address: IpAddr) -> bool {
 fn proxies() -> BTreeSet<String> {
     let matcher = Matcher::from_env();
     let host = |url: &'static str| Some(matcher.intercept(&Uri::from_static(url))?.uri().host()?.to_owned());
-    // `NO_PROXY` does not name this host.
+    // Asks for the proxy of a host that does not exist, and that `NO_PROXY` therefore does not name.
     ["https://registry.invalid", "http://registry.invalid"].into_iter().filter_map(host).collect()
 }
 

@@ -24,7 +24,6 @@ use futures::stream::BoxStream;
 use http::{Account, Client, Failure, Mismatch};
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
-use retry::Retries;
 use warren_certificate::{Trust, root_cause};
 use warren_image::json::not_json;
 use warren_spec::{ImageName, Reference};
@@ -405,15 +404,13 @@ impl Repository {
 
     /// Repeats a request while the server is busy.
     async fn retrying<T, F: Future<Output = Result<T, Failure>>>(&self, request: impl Fn() -> F) -> Result<T, Failure> {
-        let retries = if self.is_mirror() { Retries::MIRROR } else { Retries::REGISTRY };
-        let mut attempt = 0;
+        let mut retries = if self.is_mirror() { retry::FOR_MIRROR } else { retry::FOR_REGISTRY };
         loop {
-            attempt += 1;
             let (why, requested) = match request().await {
                 Err(Failure::Busy(why, requested)) => (why, requested),
                 outcome => return outcome,
             };
-            let Some(delay) = retries.delay(attempt, requested) else { return Err(Failure::Busy(why, requested)) };
+            let Some(delay) = retries.next_delay(requested) else { return Err(Failure::Busy(why, requested)) };
             tracing::debug!(registry = self.host(), why, ?delay, "request failed; retrying");
             tokio::time::sleep(delay).await;
         }

@@ -118,12 +118,12 @@ const REJECTIONS: Duration = Duration::from_secs(15);
 
 /// Follows the failures that restic retries, which it would do for 15 minutes.
 #[derive(Debug, Default)]
-pub(crate) struct Retries {
+pub(crate) struct RetryMessages {
     /// When each write was first rejected.
     rejected: BTreeMap<String, Instant>,
 }
 
-impl Retries {
+impl RetryMessages {
     /// Reads a line of stderr, and fails if further retries are in vain.
     pub(crate) fn check(&mut self, line: &str, now: Instant) -> Result<(), Error> {
         let Some((request, cause)) = line.split_once("retrying") else { return Ok(()) };
@@ -160,7 +160,7 @@ mod tests {
     fn patience(cause: &str) -> Option<u64> {
         let line = format!("Save(<data/011a19a1fa>) returned error, retrying after 1.3s: client.PutObject: {cause}");
         let began = Instant::now();
-        let mut retries = Retries::default();
+        let mut retries = RetryMessages::default();
         (0..100).find(|second| retries.check(&line, began + Duration::from_secs(*second)).is_err())
     }
 

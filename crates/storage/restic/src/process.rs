@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::{
     access::Access,
-    error::{Error, Retries},
+    error::{Error, RetryMessages},
 };
 
 pub(crate) const POLL: Duration = Duration::from_millis(5);
@@ -45,7 +45,7 @@ pub(crate) struct Process {
     stdout: ChildStdout,
     stderr: Split<BufReader<ChildStderr>>,
     status: oneshot::Receiver<io::Result<ExitStatus>>,
-    retries: Retries,
+    retries: RetryMessages,
     pub(crate) output: Vec<u8>,
     pub(crate) complaints: Vec<String>,
 }
@@ -88,7 +88,7 @@ impl Process {
             stdout: ChildStdout::from_std(stdout.into())?,
             stderr: BufReader::new(ChildStderr::from_std(stderr.into())?).split(b'\n'),
             status,
-            retries: Retries::default(),
+            retries: RetryMessages::default(),
             output: Vec::new(),
             complaints: Vec::new(),
         })

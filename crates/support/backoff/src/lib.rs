@@ -1,6 +1,6 @@
 //! Exponential backoff. It neither sleeps nor draws random numbers, so planners and the simulation use it too.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Doublings after which [`Backoff::after_failures`] stops growing, whatever the maximum is.
 const MAX_DOUBLINGS: u32 = 16;
@@ -40,6 +40,47 @@ impl Backoff {
     }
 }
 
+/// A limited number of retries with backoff. To start again after a success, keep a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retries {
+    backoff: Backoff,
+    limit: u32,
+    failures: u32,
+}
+
+impl Retries {
+    /// Allows `limit` retries after the first attempt.
+    #[must_use]
+    pub const fn new(limit: u32, backoff: Backoff) -> Self {
+        Self { backoff, limit, failures: 0 }
+    }
+
+    /// Counts a failure, and returns the delay before the next attempt; `None` if there is to be none. That is also so if
+    /// the server has `requested` a longer delay than the backoff's maximum.
+    pub fn next_delay(&mut self, requested: Duration) -> Option<Duration> {
+        if self.failures == self.limit || requested > self.backoff.max {
+            return None;
+        }
+        self.failures += 1;
+        Some(requested.max(self.backoff.after_failures(self.failures)))
+    }
+
+    /// Returns how many retries have been granted.
+    #[must_use]
+    pub fn used(&self) -> u32 {
+        self.failures
+    }
+}
+
+/// Returns the delay in a value of the header `Retry-After`, which has seconds or a date (RFC 9110, 10.2.3).
+#[must_use]
+pub fn retry_after(value: &str, now: SystemTime) -> Option<Duration> {
+    match value.trim().parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(now).ok(),
+    }
+}
+
 /// Shortens a delay by up to half, so that clients that failed together do not retry together. `random` is between 0 and 1.
 #[must_use]
 pub fn with_jitter(delay: Duration, random: f64) -> Duration {
@@ -65,6 +106,24 @@ mod tests {
         let mut backoff = BACKOFF;
         assert_eq!(backoff.next_delay_at_least(Duration::MAX), Duration::MAX);
         assert_eq!(backoff.next_delay().as_secs(), 5);
+    }
+
+    #[test]
+    fn retries_are_limited_and_never_sooner_than_requested() {
+        let delays = |requested| {
+            let mut retries = Retries::new(3, BACKOFF);
+            let delays = std::iter::from_fn(|| retries.next_delay(Duration::from_secs(requested)));
+            delays.map(|delay| delay.as_secs()).collect::<Vec<_>>()
+        };
+        assert_eq!(delays(0), [1, 2, 4]);
+        assert_eq!(delays(3), [3, 3, 4]);
+        assert!(delays(6).is_empty());
+    }
+
+    #[test]
+    fn a_delay_is_requested_in_seconds_or_as_a_date() {
+        let seconds = |value| retry_after(value, SystemTime::UNIX_EPOCH).map(|delay| delay.as_secs());
+        assert_eq!(["7", "Thu, 01 Jan 1970 00:00:09 GMT", "-1", "soon"].map(seconds), [Some(7), Some(9), None, None]);
     }
 
     #[test]

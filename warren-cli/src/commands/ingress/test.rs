@@ -40,7 +40,8 @@ fn parse(url: &str) -> Result<Url, Error> {
     let absolute = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
     // Unlike the crate `url`, this leaves the path as a client would send it.
     let uri = absolute.parse::<Uri>();
-    let uri = uri.map_err(|_| invalid("it needs a host, and spaces and the like must be encoded, for example as %20"))?;
+    let uri =
+        uri.map_err(|_| invalid("it needs a host, and spaces and the like must be encoded, for example as %20"))?;
     let is_https = match uri.scheme_str() {
         Some("http" | "tcp") => false,
         Some("https") => true,

@@ -3,34 +3,25 @@
 use std::time::Duration;
 
 use tonic::Code;
-use warren_backoff::Backoff;
+use warren_backoff::{Backoff, Retries};
 
 use crate::{error::Error, output};
 
 /// Retries in a row without progress. They take at least half a minute, which covers an election and a restart.
-const MAX_RETRIES: u32 = 20;
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+pub(super) const RETRIES: Retries = Retries::new(20, Backoff::new(Duration::from_millis(100), Duration::from_secs(2)));
 
-/// A series of failed attempts.
-#[derive(Debug, Default)]
-pub(super) struct Retries {
-    count: u32,
-}
-
-impl Retries {
-    /// Waits for the next attempt, or returns the error if there is none.
-    pub(super) async fn wait(&mut self, error: Error) -> Result<(), Error> {
-        if !is_interruption(&error) || self.count == MAX_RETRIES {
-            return Err(error);
-        }
-        if self.count == 0 {
-            let why = if let Error::Broken { why } = error { why } else { error.to_string() };
-            output::warn(&format!("the push was interrupted, retrying: {why}"));
-        }
-        self.count += 1;
-        tokio::time::sleep(BACKOFF.after_failures(self.count)).await;
-        Ok(())
+/// Waits for the next attempt, or returns the error if there is none.
+pub(super) async fn wait(retries: &mut Retries, error: Error) -> Result<(), Error> {
+    if !is_interruption(&error) {
+        return Err(error);
     }
+    let Some(delay) = retries.next_delay(Duration::ZERO) else { return Err(error) };
+    if retries.used() == 1 {
+        let why = if let Error::Broken { why } = error { why } else { error.to_string() };
+        output::warn(&format!("the push was interrupted, retrying: {why}"));
+    }
+    tokio::time::sleep(delay).await;
+    Ok(())
 }
 
 fn is_interruption(error: &Error) -> bool {

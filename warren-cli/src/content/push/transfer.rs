@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{codec::CompressionEncoding, transport::Channel};
 use warren_proto::v1::{self, blobs_client::BlobsClient};
 
-use super::{blob::Blob, retry::Retries};
+use super::{blob::Blob, retry};
 use crate::{
     client::ClientArguments,
     error::Error,
@@ -47,7 +47,7 @@ struct PushAttempt<'a> {
 /// Sends what the managers lack of `blobs`, and returns when a majority has all. Progress goes to stderr, under the name
 /// `what`. Interruptions are retried, with any manager.
 pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob]) -> Result<(), Error> {
-    let (mut retries, mut reached, mut left) = (Retries::default(), false, u64::MAX);
+    let (mut retries, mut reached, mut left) = (retry::RETRIES, false, u64::MAX);
     let mut concurrency = CONCURRENCY;
     loop {
         let outcome = async {
@@ -55,7 +55,7 @@ pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob])
             reached = true;
             let attempt = PushAttempt::prepare(api, blobs, client.is_remote()).await?;
             if std::mem::replace(&mut left, attempt.left()) > attempt.left() {
-                retries = Retries::default();
+                retries = retry::RETRIES;
             }
             tokio::select! {
                 outcome = attempt.run(what, blobs.len(), concurrency) => outcome,
@@ -63,7 +63,7 @@ pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob])
             }
         };
         match outcome.await {
-            Err(error) if reached => retries.wait(error).await?,
+            Err(error) if reached => retry::wait(&mut retries, error).await?,
             outcome => return outcome,
         }
         // On a very slow link, blobs that share it might not complete one message before the next interruption.

@@ -60,7 +60,7 @@ pub(super) async fn send(
         return Ok(());
     }
     let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let retry_after = header.and_then(|value| outbound::parse_retry_after(value, now)).unwrap_or(now).since(now);
+    let retry_after = header.and_then(|value| warren_backoff::retry_after(value, now.to_system())).unwrap_or_default();
     let reason = match status.is_redirection() {
         true => Some("redirects are not followed".to_owned()),
         false => reason(response).await,

@@ -24,12 +24,8 @@ impl Encoder {
     const I64: u64 = 1;
     const LEN: u64 = 2;
 
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
+    fn varint(&mut self, value: u64) {
+        prost::encoding::encode_varint(value, &mut self.0);
     }
 
     fn zigzag(&mut self, value: i64) {

@@ -88,11 +88,9 @@ fn retry_info(status: &[u8]) -> Option<Duration> {
     Some(delay.and_then(|delay| delay.try_into().ok()).unwrap_or_default())
 }
 
-/// Returns the delay in `Retry-After`, which has seconds or a date (RFC 9110, 10.2.3).
+/// Returns the delay in `Retry-After`.
 fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let value = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    let until_date = || httpdate::parse_http_date(value).ok()?.duration_since(now).ok();
-    value.parse().ok().map(Duration::from_secs).or_else(until_date)
+    warren_backoff::retry_after(headers.get(RETRY_AFTER)?.to_str().ok()?, now)
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use url::{Position, Url};
 use percent_encoding::percent_decode_str;
 use tokio::process::Command;
+use url::{Position, Url};
 
 use crate::{content::input, error::Error, output};
 
@@ -28,8 +28,6 @@ const DEFAULT_USER: &str = "warren";
 /// A user name of this length without a password is a token, as GitHub and Gitea take it. Those of GitLab have 26 characters.
 const MIN_TOKEN: usize = 20;
 
-const ENCODE: &str = "write /, # and @ in a password as %2F, %23 and %40, or use --token-file";
-
 /// A repository.
 pub(super) struct GitRemote {
     /// Without the user and the password of HTTP.
@@ -42,27 +40,23 @@ pub(super) struct GitRemote {
 impl GitRemote {
     pub(super) fn new(text: &str, token_file: Option<PathBuf>) -> Result<Self, Error> {
         let usage = |why: &str| Err(Error::Usage(why.to_owned()));
-        let url = match Url::parse(text) {
-            Ok(url) if matches!(url.scheme(), "http" | "https") => url,
-            // The text is not shown: it may have a password.
-            Err(error) if text.contains("://") => return usage(&format!("the URL is invalid ({error}): {ENCODE}")),
-            Ok(url) if url.password().is_some() => return usage("a URL with a password must begin with https://"),
-            _ if token_file.is_some() => return usage("--token-file needs a URL that begins with https://"),
-            _ => {
-                // Git runs in the checkout, where a relative path would mean something else.
-                let url = fs::canonicalize(text).map_or_else(|_| text.to_owned(), |path| path.display().to_string());
-                return Ok(Self { url, user: None, password: None, token_file });
+        let url = parse(text)?;
+        let Some(url) = url.filter(|url| matches!(url.scheme(), "http" | "https")) else {
+            if token_file.is_some() {
+                return usage("--token-file needs a URL that begins with https://");
             }
+            // Git runs in the checkout, where a relative path would mean something else.
+            let url = fs::canonicalize(text).map_or_else(|_| text.to_owned(), |path| path.display().to_string());
+            return Ok(Self { url, user: None, password: None, token_file });
         };
         if url.query().is_some() {
             return usage("the URL cannot have a query: put a token in a file, for --token-file");
         }
-        // A `/` or `#` in a password ends the host early, and the rest of the password would be shown and stored.
-        let location = &url[Position::BeforeHost..];
-        if location.contains('@') {
-            return usage(&format!("the URL has an @ after its host: {ENCODE}"));
-        }
-        let location = format!("{}://{location}", url.scheme());
+        // Not in the normal form: the stack has stored the repository's name as it was written.
+        let location = match text.rsplit_once('@') {
+            Some((_, location)) => format!("{}://{location}", url.scheme()),
+            None => text.to_owned(),
+        };
 
         let (user, password) = (url.username(), url.password().unwrap_or_default());
         let decoded =
@@ -127,6 +121,22 @@ impl GitRemote {
     }
 }
 
+/// Parses a URL, and refuses one whose password could be shown or stored. `None` for a path, or for `HOST:PATH`.
+fn parse(text: &str) -> Result<Option<Url>, Error> {
+    const ENCODE: &str = "percent-encode the password, like / as %2F, or use --token-file";
+    if !text.contains("://") || text.starts_with("file://") {
+        return Ok(None);
+    }
+    let url = Url::parse(text).map_err(|error| Error::Usage(format!("the URL is invalid ({error}): {ENCODE}")))?;
+    // A `/`, `?` or `#` in a password ends the host early.
+    if url[Position::BeforeHost..].contains('@') {
+        return Err(Error::Usage(format!("the URL has an @ after its host: {ENCODE}")));
+    }
+    if url.password().is_some() && !matches!(url.scheme(), "http" | "https") {
+        return Err(Error::Usage("a URL with a password must begin with https://".to_owned()));
+    }
+    Ok(Some(url))
+}
 
 #[cfg(test)]
 mod tests {
@@ -145,9 +155,16 @@ mod tests {
             assert_eq!(remote.url, "https://git.example.com/a/shop.git");
             assert_eq!((remote.user.as_deref(), remote.password.as_deref()), (user, password));
         }
-        let url = "https://git.example.com:8443/a/shop.git";
+        let url = "https://git.example.com:443/a/bücher.git";
         assert_eq!(GitRemote::new(url, None).expect("valid").url, url);
-        for url in ["htp://ada:secret@git.example.com/shop.git", "https://git.example.com/shop.git?token=secret", "https://ada:a/secret@git.example.com/shop.git", "https://ada:12/secret@git.example.com/shop.git", "https://ada:#secret@git.example.com/shop.git"] {
+        for url in [
+            "htp://ada:secret@git.example.com/shop.git",
+            "https://git.example.com/shop.git?token=secret",
+            "https://ada:a/secret@git.example.com/shop.git",
+            "https://ada:12/secret@git.example.com/shop.git",
+            "https://ada:#secret@git.example.com/shop.git",
+            "htps://ada:/secret@git.example.com/shop.git",
+        ] {
             assert!(GitRemote::new(url, None).is_err_and(|error| !error.to_string().contains("secret")), "{url}");
         }
     }
