@@ -21,6 +21,7 @@ use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 use warren_registry::cli::RegistryArguments;
+use warren_spec::defaults::{AGENT_METRICS_PORT, MANAGER_METRICS_PORT};
 use warren_telemetry::{build, cli::TelemetryArguments, otlp::InvalidEndpoint};
 
 use crate::{
@@ -165,7 +166,7 @@ pub struct AgentArguments {
     #[arg(long, env = "WARREN_HOSTNAME")]
     pub hostname: Option<String>,
     /// Address of the HTTP endpoint for /metrics, /health, /ready and /live.
-    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "0.0.0.0:9465")]
+    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = format!("0.0.0.0:{AGENT_METRICS_PORT}"))]
     pub metrics_addr: SocketAddr,
     #[command(flatten)]
     /// Options for the node.
@@ -225,7 +226,7 @@ pub struct NodeArguments {
     )]
     pub containers_reach: Vec<network::Reach>,
     /// Port on which the managers serve metrics. Set it if they use another: otherwise they mistake this node's containers for the node.
-    #[arg(long, env = "WARREN_MANAGERS_METRICS_PORT", default_value_t = 9464)]
+    #[arg(long, env = "WARREN_MANAGERS_METRICS_PORT", default_value_t = MANAGER_METRICS_PORT)]
     pub managers_metrics_port: u16,
     /// Do not add rules for containers' traffic to iptables, ufw and firewalld, and remove those that were added.
     #[arg(long, env = "WARREN_NO_FIREWALL_RULES")]
@@ -458,7 +459,7 @@ struct ResetArguments {
 #[derive(Args, Debug)]
 struct ObserveArguments {
     /// Address of the HTTP endpoint for /metrics, /health, /ready and /live. The default is all IPv4 and IPv6 addresses.
-    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "[::]:9465")]
+    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = format!("[::]:{AGENT_METRICS_PORT}"))]
     metrics_addr: SocketAddr,
     /// Value of the node label in metrics [default: the machine's hostname]
     #[arg(long, env = "WARREN_HOSTNAME")]

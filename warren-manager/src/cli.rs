@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use http::Uri;
 use ipnet::Ipv4Net;
 use warren_raft::Profile;
+use warren_spec::defaults::{API_PORT, MANAGER_METRICS_PORT};
 
 use warren_registry::cli::RegistryArguments;
 use warren_telemetry::cli::TelemetryArguments;
@@ -88,10 +89,10 @@ pub struct ManagerArguments {
 #[derive(Args, Clone, Debug)]
 pub struct ControlArguments {
     /// Address for API, agents and Raft, with mutual TLS.
-    #[arg(long, env = "WARREN_LISTEN_ADDR", default_value = "0.0.0.0:7443")]
+    #[arg(long, env = "WARREN_LISTEN_ADDR", default_value = format!("0.0.0.0:{API_PORT}"))]
     pub listen_addr: SocketAddr,
     /// Address of the manager's HTTP endpoint for /metrics, /health, /ready and /live.
-    #[arg(long, env = "WARREN_METRICS_ADDR", default_value = "0.0.0.0:9464")]
+    #[arg(long, env = "WARREN_METRICS_ADDR", default_value = format!("0.0.0.0:{MANAGER_METRICS_PORT}"))]
     pub metrics_addr: SocketAddr,
     /// Maximum number of Raft log entries between snapshots.
     #[arg(long, env = "WARREN_SNAPSHOT_AFTER", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(10..))]

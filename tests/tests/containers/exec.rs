@@ -149,9 +149,8 @@ fn exec_commands_end_when_their_client_disconnects() {
     let mut stdin = deaf.stdin.take().expect("a pipe");
     let feed = thread::spawn(move || while stdin.write_all(&[0; 65536]).is_ok() {});
     until("it runs", || runs(&world, &web, "sleep 1002").then_some(()));
-    let shell = "sh -c trap '' HUP; sleep 1002";
     deaf.kill().expect("a child");
-    until("it is gone", || (!runs(&world, &web, shell)).then_some(()));
+    until("it is gone", || (!runs(&world, &web, "sleep 1002")).then_some(()));
     let _ = deaf.wait();
     feed.join().expect("the pipe is closed");
 

@@ -13,8 +13,8 @@ use rustix::{
 
 use super::{Error, dns};
 
-/// The first kernel with all that the probes need, among others ring buffers and `CAP_BPF`.
-const MIN_KERNEL: (u32, u32) = (5, 8);
+/// The oldest kernel on which the probes are tested.
+const MIN_KERNEL: (u32, u32) = (5, 10);
 /// From this kernel on, the memory of maps does not count against the limit of locked memory.
 const KERNEL_WITHOUT_MEMLOCK: (u32, u32) = (5, 11);
 
@@ -25,7 +25,7 @@ pub enum Reason {
     Disabled,
     /// The agent was built without them.
     NotBuilt,
-    /// The kernel is older than Linux 5.8.
+    /// The kernel is older than Linux 5.10.
     OldKernel,
     /// The kernel has no type information, or not the expected one.
     NoBtf,
@@ -82,7 +82,7 @@ impl Reason {
     /// Returns what to do, unless the error itself says it.
     fn remedy(self) -> Option<&'static str> {
         Some(match self {
-            Self::OldKernel => "use Linux 5.8 or later",
+            Self::OldKernel => "use Linux 5.10 or later",
             Self::NoBtf => "use a kernel that was built with CONFIG_DEBUG_INFO_BTF=y",
             Self::NoCgroup2 => "boot with systemd.unified_cgroup_hierarchy=1, or mount a cgroup2 filesystem",
             Self::BpffsReadOnly => {

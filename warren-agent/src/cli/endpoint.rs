@@ -20,6 +20,7 @@ use tokio_rustls::{
 };
 use tokio_util::{either::Either, task::AbortOnDropHandle};
 use warren_proto::v1;
+use warren_spec::defaults::AGENT_METRICS_PORT;
 
 use crate::{findings, health};
 
@@ -30,7 +31,7 @@ const MAX_ANSWER: usize = 64 << 20;
 #[derive(Args, Debug)]
 pub(super) struct EndpointArguments {
     /// Address of the agent's metrics endpoint.
-    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "127.0.0.1:9465")]
+    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = format!("127.0.0.1:{AGENT_METRICS_PORT}"))]
     metrics_addr: SocketAddr,
     /// PEM certificate with which the agent serves metrics over HTTPS. No other one is trusted.
     #[arg(long, env = "WARREN_METRICS_TLS_CERT", value_name = "FILE")]

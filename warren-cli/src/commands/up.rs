@@ -10,6 +10,7 @@ use warren_agent::{
     cli::{AgentArguments, NodeArguments, cancelled_by_signals},
 };
 use warren_manager::cli::{ControlArguments, ManagerArguments};
+use warren_spec::defaults::AGENT_METRICS_PORT;
 use warren_telemetry::cli::TelemetryArguments;
 
 use crate::error::{Error, NodeError};
@@ -26,7 +27,7 @@ pub(crate) struct Arguments {
     #[arg(long, env = "WARREN_SOCKET", default_value = "/run/warren/warren.sock")]
     socket: PathBuf,
     /// Address of the agent's HTTP endpoint for /metrics, /health, /ready and /live.
-    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "0.0.0.0:9465")]
+    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = format!("0.0.0.0:{AGENT_METRICS_PORT}"))]
     agent_metrics_addr: SocketAddr,
     /// Hostname of the node [default: the machine's]
     #[arg(long, env = "WARREN_HOSTNAME")]

@@ -5,19 +5,20 @@ mod tests;
 
 use ipnet::Ipv4Net;
 use warren_proto::v1;
-use warren_spec::Overlay;
+use warren_spec::{Overlay, defaults};
 
 use super::survey::Survey;
 use crate::output::size::bytes;
 
-/// The oldest kernel that runs the probes.
-const MIN_KERNEL: (u32, u32) = (5, 8);
+/// The oldest kernel on which the probes are tested.
+const MIN_KERNEL: (u32, u32) = (5, 10);
 /// With a larger difference, in seconds, a node has the condition `clock_skewed`.
 const MAX_CLOCK_OFFSET: u64 = 10;
 /// Room for the package, containerd and a first image.
 const MIN_FREE_SPACE: u64 = 1 << 30;
 /// The manager's settings for the networks of a new cluster, with their defaults.
-const NETWORKS: [(&str, &str); 2] = [("container-network", "10.128.0.0/10"), ("service-network", "10.127.0.0/16")];
+const NETWORKS: [(&str, Ipv4Net); 2] =
+    [("container-network", defaults::CONTAINER_NETWORK), ("service-network", defaults::SERVICE_NETWORK)];
 
 /// What a machine is to become.
 pub(crate) struct Expectations<'a> {
@@ -99,11 +100,11 @@ impl Findings {
         let mut needed = Vec::new();
         if expected.is_manager && !manager.is_running {
             needed.push((machine.api_port(), "tcp", "the manager's API"));
-            needed.push((manager.port("metrics-addr", 9464), "tcp", "the manager's metrics"));
+            needed.push((manager.port("metrics-addr", defaults::MANAGER_METRICS_PORT), "tcp", "the manager's metrics"));
         }
         // The overlay and the ingress outlive an agent.
         if !agent.is_running && agent.identity.is_none() {
-            needed.push((agent.port("metrics-addr", 9465), "tcp", "the agent's metrics"));
+            needed.push((agent.port("metrics-addr", defaults::AGENT_METRICS_PORT), "tcp", "the agent's metrics"));
             // The first machine has no overlay link yet.
             if let Some((info, _)) = expected.cluster {
                 let port = info.overlay().chosen().unwrap_or(Overlay::Vxlan).port();
@@ -126,14 +127,14 @@ impl Findings {
         if machine.agent.identity.is_some() {
             return;
         }
-        let networks: Vec<(&str, String)> = match cluster {
+        let networks: Vec<(String, String)> = match cluster {
             Some(info) => {
                 let advice = "move the machine, or that link, to another network";
-                info.networks.iter().map(|network| (network.as_str(), advice.to_owned())).collect()
+                info.networks.iter().map(|network| (network.clone(), advice.to_owned())).collect()
             }
             None => Vec::from_iter(NETWORKS.map(|(setting, default)| {
                 let advice = format!("set another `{}` in its /etc/warren/manager.toml", setting.replace('-', "_"));
-                (machine.manager.settings.get(setting).unwrap_or(default), advice)
+                (machine.manager.settings.get(setting).map_or_else(|| default.to_string(), str::to_owned), advice)
             })),
         };
         for (network, advice) in networks {

@@ -106,7 +106,7 @@ impl Survey {
 
     /// Returns the port of its manager's API.
     pub(crate) fn api_port(&self) -> u16 {
-        self.manager.port("listen-addr", 7443)
+        self.manager.port("listen-addr", warren_spec::defaults::API_PORT)
     }
 }
 

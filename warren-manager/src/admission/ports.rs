@@ -13,7 +13,8 @@ use crate::{
 /// A port, and what Warren uses it for.
 type OwnPort = (u32, v1::Protocol, &'static str);
 
-const AGENT_METRICS: OwnPort = (9465, v1::Protocol::Tcp, "the agents' metrics");
+const AGENT_METRICS: OwnPort =
+    (warren_spec::defaults::AGENT_METRICS_PORT as u32, v1::Protocol::Tcp, "the agents' metrics");
 
 /// On how many nodes a port must be free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use imbl::OrdSet;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use warren_spec::defaults;
 
 /// Prefix length of a node's container subnet: 254 addresses.
 const NODE_PREFIX_V4: u8 = 24;
@@ -43,15 +44,14 @@ impl ClusterNetwork {
     /// The IPv6 networks share a random unique local prefix (RFC 4193), made from `random`.
     #[must_use]
     pub fn of_random(random: u128) -> Self {
-        let v4 = |octets: [u8; 4], prefix| Ipv4Net::new_assert(Ipv4Addr::from(octets), prefix);
         // fd, then 40 random bits, then the 16-bit subnet id.
         let global_id = (random & ((1 << 40) - 1)) << 80;
         let v6 = |subnet: u128, prefix| {
             Ipv6Net::new_assert(Ipv6Addr::from((0xfd << 120) | global_id | (subnet << 64)), prefix)
         };
         Self {
-            containers: v4([10, 128, 0, 0], 10),
-            services: v4([10, 127, 0, 0], 16),
+            containers: defaults::CONTAINER_NETWORK,
+            services: defaults::SERVICE_NETWORK,
             v6: Some(NetworkV6 { containers: v6(0, 50), services: v6(0xffff, 112) }),
         }
     }

@@ -4,6 +4,7 @@
 mod architecture;
 mod capability;
 mod controller;
+pub mod defaults;
 mod duration;
 mod extra_host;
 pub mod files;

@@ -37,7 +37,7 @@ fn all_faults_of_a_machine_are_named_at_once() {
     assert_eq!(
         faults(&lines.join("\n"), &FIRST),
         [
-            "its kernel 5.4.0-200 is older than 5.8",
+            "its kernel 5.4.0-200 is older than 5.10",
             "its clock is 98 s behind this computer's: synchronise both, as with `timedatectl set-ntp true`",
             "port 7443/tcp is in use, and is needed for the manager's API",
             "its network 10.128.0.1/32 on ens4 lies in the cluster's 10.128.0.0/10: set another `container_network` in \

@@ -47,7 +47,7 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
         Some(address) => address,
         None => {
             let own = warren_pki::own_address().unwrap_or(std::net::Ipv4Addr::LOCALHOST.into());
-            std::net::SocketAddr::new(own, 7443).to_string()
+            std::net::SocketAddr::new(own, warren_spec::defaults::API_PORT).to_string()
         }
     };
     warren_pki::check_address(&address)?;
