@@ -109,12 +109,6 @@ impl Load {
         self.written.lock().names.len()
     }
 
-    /// When the last write was acknowledged.
-    #[must_use]
-    pub fn last_acknowledged(&self) -> Option<Instant> {
-        self.written.lock().acknowledged_at.last().copied()
-    }
-
     /// Stops the clients; returns the names of the acknowledged services, and the longest time between two
     /// acknowledgements.
     ///

@@ -8,7 +8,7 @@ use std::{
 };
 
 use rustix::thread::move_into_link_name_space;
-use warren_agent::host::HostPaths;
+use warren_agent_host::paths::HostPaths;
 
 use crate::World;
 

@@ -11,9 +11,9 @@ use std::{
 };
 
 use tokio_util::sync::CancellationToken;
-use warren_agent::{
+use warren_agent_network::{
+    Network, Options,
     directory::{Addressing, Directory},
-    network::{Network, Options},
 };
 use warren_spec::Overlay;
 use warren_tests::{World, run};

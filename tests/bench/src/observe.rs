@@ -15,14 +15,12 @@ use std::{
 use aya::maps::{HashMap, Map, MapData};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
-use warren_agent::{
-    host::HostPaths,
-    probes::{Groups, MAX_WORKLOADS, Maps, Options, Signals},
-};
 use warren_agent_ebpf::abi::{
     container::{DURATIONS, RecordKey},
     dns::{HistogramKey, qtype, rcode},
 };
+use warren_agent_host::paths::HostPaths;
+use warren_agent_probes::{Groups, MAX_WORKLOADS, Maps, Options, Signals};
 use warren_histogram::Histogram;
 use warren_tests::{Answer, Process, Transport, World, ask, find, free_port, image_name, query, run, until};
 

@@ -3,8 +3,8 @@
 use std::net::{TcpListener, TcpStream};
 
 use aya::{Ebpf, EbpfLoader, TestRun as _, TestRunOptions, programs::CgroupSkb};
-use warren_agent::probes::{OBJECT, program_names};
 use warren_agent_ebpf::abi::Config;
+use warren_agent_probes::{OBJECT, program_names};
 use warren_tests::{DnsServer, Transport, World, ask, image_name, until};
 
 use crate::{

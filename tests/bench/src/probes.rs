@@ -11,7 +11,7 @@ use std::{
 };
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
-use warren_agent::probes::Maps;
+use warren_agent_probes::Maps;
 use warren_tests::{Inside, Process, Workload, World, until};
 
 use crate::{

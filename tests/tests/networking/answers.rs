@@ -15,7 +15,7 @@ use std::{
 use aya::maps::MapData;
 use hickory_proto::op::{Message, ResponseCode};
 use rustix::net::SendFlags;
-use warren_agent::network::RESOLVER;
+use warren_agent_network::RESOLVER;
 use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Inside, World, query, run, until};
 
 use self::node::{By, Node, ask, client, exchange, inside, packets_received, service};

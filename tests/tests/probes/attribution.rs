@@ -11,11 +11,9 @@ use prost::Message;
 use rustix::process::Signal;
 use serde_json::Value;
 use tonic::codegen::http::uri::PathAndQuery;
-use warren_agent::{
-    host::HostPaths,
-    probes::{Maps, Options, Signals},
-};
 use warren_agent_ebpf::abi::{dns, provisional::is_provisional};
+use warren_agent_host::paths::HostPaths;
+use warren_agent_probes::{Maps, Options, Signals};
 use warren_pki::Dialer;
 use warren_tests::{
     DnsServer, Docker, Process, World, find, framed_query, image_name, repeated_dns_query_script, until, until_within,

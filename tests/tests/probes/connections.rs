@@ -12,11 +12,9 @@ use std::{
 
 use rustix::net::sockopt;
 use socket2::{Domain, Socket, Type};
-use warren_agent::{
-    host::HostPaths,
-    probes::{Maps, Options, Signals, expire_peers, monotonic_now},
-};
 use warren_agent_ebpf::abi::tcp::MAX_PEERS;
+use warren_agent_host::paths::HostPaths;
+use warren_agent_probes::{Maps, Options, Signals, expire_peers, monotonic_now};
 use warren_tests::{
     Cli as _, Docker, EXIT_ON_SIGTERM, Inside, Metrics, Workload, World, image_name, query, run, until,
 };

@@ -11,11 +11,9 @@ use std::{
 
 use aya::maps::{Array, HashMap, MapData, MapError};
 use rustix::process::Signal;
-use warren_agent::{
-    host::HostPaths,
-    probes::{Groups, Maps, Options, Signals},
-};
 use warren_agent_ebpf::abi::{SweepIntent, dns};
+use warren_agent_host::paths::HostPaths;
+use warren_agent_probes::{Groups, Maps, Options, Signals};
 use warren_tests::{
     Answer, Cli as _, DnsServer, Metrics, Process, Transport, World, ask, dns_query_script, find, framed_query,
     send_unanswered_queries, until,

@@ -13,16 +13,16 @@ use aya::{
     programs::CgroupSkb,
 };
 use serde_json::{Value, json};
-use warren_agent::host::HostPaths;
 use warren_agent_ebpf::abi::{
     container::{RecordKey, Unnamed, UnnamedKey, duration},
     group,
 };
+use warren_agent_host::paths::HostPaths;
 use warren_histogram::Histogram;
 use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Output, Process, World, find, until};
 
 /// Log filter with a line for each event of a container.
-const WITH_EVENTS: &str = "info,warren_agent::probes=debug";
+const WITH_EVENTS: &str = "info,warren_agent_probes=debug";
 
 /// Bit of SIGTERM in the signal masks of `/proc/PID/status`.
 const TERM_BIT: u64 = 1 << 14;
@@ -113,7 +113,10 @@ impl Drop for Runc<'_> {
 const ARGUMENTS: [&str; 3] = ["/bin/sh", "-c", EXIT_ON_SIGTERM];
 
 fn counts(world: &World) -> [f64; 3] {
-    let metrics = world.agent_metrics();
+    counts_in(&world.agent_metrics())
+}
+
+fn counts_in(metrics: &warren_tests::Metrics) -> [f64; 3] {
     ["create", "start", "stop"]
         .map(|operation| metrics.sum(&format!("warren_container_{operation}_duration_seconds_count"), &[]))
 }
@@ -126,8 +129,9 @@ fn sums(world: &World) -> [f64; 3] {
 }
 
 fn until_counts(world: &World, expected: [f64; 3]) {
-    let lost = world.agent_metrics().sum("warren_probe_events_lost_total", &["probe=\"lifecycle\""]);
-    let what = format!("{expected:?} are counted; now {:?}, and {lost} events are lost", counts(world));
+    let metrics = world.agent_metrics();
+    let lost = metrics.sum("warren_probe_events_lost_total", &["probe=\"lifecycle\""]);
+    let what = format!("{expected:?} are counted; now {:?}, and {lost} events are lost", counts_in(&metrics));
     until(&what, || (counts(world) == expected).then_some(()));
 }
 
@@ -726,7 +730,7 @@ fn attach_exclusive_program(world: &World) -> String {
     let directory = HostPaths::default().cgroup2().expect("cgroup v2").join(path.trim_start_matches('/'));
     fs::create_dir(&directory).expect("a cgroup");
     let cgroup = fs::File::open(directory).expect("readable");
-    let mut programs = aya::Ebpf::load(warren_agent::probes::OBJECT).expect("the object loads");
+    let mut programs = aya::Ebpf::load(warren_agent_probes::OBJECT).expect("the object loads");
     let program: &mut CgroupSkb = programs.program_mut("empty").expect("there").try_into().expect("its kind");
     program.load().expect("the verifier accepts it");
     // The last field has no flag BPF_F_ALLOW_MULTI. aya would create a link, which always allows other programs.

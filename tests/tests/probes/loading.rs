@@ -4,10 +4,8 @@
 use std::{fs, path::PathBuf, process, time::Duration};
 
 use aya::{Ebpf, programs::CgroupSkb};
-use warren_agent::{
-    host::HostPaths,
-    probes::{MAX_WORKLOADS, Maps, OBJECT, Options, Signals, program_names},
-};
+use warren_agent_host::paths::HostPaths;
+use warren_agent_probes::{MAX_WORKLOADS, Maps, OBJECT, Options, Signals, program_names};
 
 /// The programs that the agent loads only if the kernel refuses others.
 const SUBSTITUTES: [&str; 2] = ["turns_egress", "turns_ingress"];

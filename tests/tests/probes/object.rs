@@ -6,7 +6,7 @@ use std::{
 };
 
 use object::{File, Object as _, ObjectSection as _, ObjectSymbol as _, SymbolKind};
-use warren_agent::probes::OBJECT;
+use warren_agent_probes::OBJECT;
 
 /// Returns where the instructions of each function are in [`OBJECT`], by its name.
 pub(super) fn functions() -> BTreeMap<&'static str, Range<usize>> {

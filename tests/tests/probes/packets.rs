@@ -4,8 +4,8 @@ use std::{fs, path::PathBuf};
 
 use aya::{Ebpf, EbpfLoader, TestRun as _, TestRunOptions, maps::PerCpuArray, programs::CgroupSkb};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
-use warren_agent::probes::OBJECT;
 use warren_agent_ebpf::abi::{Config, counter};
+use warren_agent_probes::OBJECT;
 
 const PASS: u32 = 1;
 

@@ -7,7 +7,8 @@ use std::{
 };
 
 use tokio::net::TcpSocket;
-use warren_agent::{host::HostPaths, probes::OBJECT};
+use warren_agent_host::paths::HostPaths;
+use warren_agent_probes::OBJECT;
 use warren_tests::{Answer, Cli as _, DnsServer, Metrics, Process, Transport, World, ask, image_name, until};
 
 use crate::{

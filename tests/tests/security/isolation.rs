@@ -12,7 +12,7 @@ use std::{
 
 use probe::{connect, echoes, inside, reaches, tcp, udp, udp_socket, unlimit_icmp};
 use serde_json::{Value, json};
-use warren_agent::network::Attachment;
+use warren_agent_network::Attachment;
 use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, run, start_two_nodes, until};
 
 /// Applies a service whose container runs `script`, and then listens on port 80. Returns its [`attachment`].

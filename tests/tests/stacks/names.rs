@@ -10,7 +10,7 @@ use std::{
 };
 
 use hickory_proto::op::{Message, ResponseCode};
-use warren_agent::network::RESOLVER;
+use warren_agent_network::RESOLVER;
 use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Inside, World, framed_query, query, until};
 
 const A: u16 = 1;

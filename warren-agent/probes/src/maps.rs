@@ -194,14 +194,6 @@ impl Maps {
         Ok(values.iter().sum())
     }
 
-    /// Returns the histograms of containers' durations. There may be two for a group and duration: one written by the
-    /// programs, one by the agent.
-    #[must_use]
-    pub fn container_durations(&self) -> Vec<(RecordKey, Histogram)> {
-        // With the lock: an entry that is written meanwhile could be listed twice, or not at all.
-        self.written().durations.iter().flatten().collect()
-    }
-
     /// Returns the counts of containers' outcomes. There may be two for a group and outcome: one written by the
     /// programs, one by the agent.
     #[must_use]

@@ -40,11 +40,7 @@ pub async fn follow_directory<T: Send + Sync + 'static>(
 }
 
 /// Names peers after the workloads of this host, each time that containers were `named`, until its sender is dropped.
-pub async fn follow_containers(maps: Arc<Maps>, groups: Arc<Mutex<Groups>>, named: watch::Receiver<PublishedPorts>) {
-    follow_pods(maps, groups, named, Owners::new).await;
-}
-
-/// Like [`follow_containers`], and asks `elsewhere` for the addresses that no pod of this host has.
+/// Asks `elsewhere` for the addresses that no pod of this host has.
 pub async fn follow_pods(
     maps: Arc<Maps>,
     groups: Arc<Mutex<Groups>>,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use warren_agent::{agent, membership, runtime};
+use warren_agent::{agent, membership};
+use warren_agent_runtime::{self as runtime};
 use warren_manager::{
     VaultError,
     data::{backup, formation},
@@ -18,7 +19,7 @@ pub(crate) enum NodeError {
     #[error("there is no image {0:?} on this node")]
     NoImage(String),
     // Errors of containerd and files do not include their causes in the message.
-    #[error("{}", warren_agent::probes::describe(.0))]
+    #[error("{}", warren_telemetry::describe(.0))]
     Runtime(#[from] runtime::Error),
     #[error(transparent)]
     Formation(#[from] formation::Error),

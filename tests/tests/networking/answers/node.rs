@@ -13,13 +13,13 @@ use std::{
 
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
-use warren_agent::{
+use warren_agent::dns::{self, Resolver};
+use warren_agent_host::paths::HostPaths;
+use warren_agent_network::{
+    self as network, Attachment, Network, RESOLVER,
     directory::{Addressing, Directory},
-    dns::{self, Resolver},
-    host::HostPaths,
-    network::{self, Attachment, Network, RESOLVER},
-    probes::{self, Maps, Signals},
 };
+use warren_agent_probes::{self as probes, Maps, Signals};
 use warren_proto::v1;
 use warren_spec::Overlay;
 use warren_tests::{World, run, until};

@@ -4,15 +4,15 @@ use std::{collections::HashMap, fs, path::Path};
 
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
-use warren_agent::{
+use warren_agent_network::{
+    self as network, Attachment, Network,
     directory::{Addressing, Directory},
-    network::{self, Attachment, Network},
 };
 use warren_proto::v1;
 use warren_spec::Overlay;
 use warren_tests::{ExternalHost, World, run, until};
 
-use super::probe::{connect, echoes, inside, pings, reaches, tcp, udp, udp_socket, unlimit_icmp};
+use super::probe::{echoes, inside, pings, reaches, tcp, udp, udp_socket, unlimit_icmp};
 
 const ADDRESSES: [&str; 2] = [ExternalHost::HERE, ExternalHost::THERE];
 
@@ -23,9 +23,9 @@ struct Node {
     runtime: Runtime,
 }
 
-fn node_entry(at: usize, supports_stacks: bool) -> v1::NodeEntry {
+fn node_entry(at: usize) -> v1::NodeEntry {
     let subnets = vec![format!("10.128.{at}.0/24"), format!("fd00:0:0:{at}::/64")];
-    v1::NodeEntry { id: at.to_string(), address: ADDRESSES[at].into(), subnets, supports_stacks, ..Default::default() }
+    v1::NodeEntry { id: at.to_string(), address: ADDRESSES[at].into(), subnets, ..Default::default() }
 }
 
 fn service(name: &str, container: &Attachment) -> v1::ServiceEntry {
@@ -51,10 +51,10 @@ impl Node {
         let directory = Directory::open(&options.data_dir);
         directory.set_addressing(Addressing {
             node_id: at.to_string(),
-            subnets: node_entry(at, true).subnets.iter().map(|net| net.parse().expect("a prefix")).collect(),
+            subnets: node_entry(at).subnets.iter().map(|net| net.parse().expect("a prefix")).collect(),
             cluster: ["10.128.0.0/10", "fd00::/50"].map(|net| net.parse().expect("a prefix")).into(),
         });
-        let nodes = vec![node_entry(0, true), node_entry(1, true)];
+        let nodes = vec![node_entry(0), node_entry(1)];
         directory.update(v1::NetworkUpdate { complete: true, nodes, ..Default::default() }, 1);
         let runtime = Runtime::new().expect("a runtime");
         let network = runtime.block_on(Network::start(options, directory.clone(), &HashMap::new())).expect("a network");
@@ -71,8 +71,8 @@ impl Node {
     }
 
     /// Adds entries to the directory, and waits until the rules follow it.
-    fn list(&self, services: Vec<v1::ServiceEntry>, nodes: Vec<v1::NodeEntry>) {
-        self.update(v1::NetworkUpdate { services, nodes, ..Default::default() });
+    fn list(&self, services: Vec<v1::ServiceEntry>) {
+        self.update(v1::NetworkUpdate { services, ..Default::default() });
     }
 
     fn update(&self, update: v1::NetworkUpdate) {
@@ -108,7 +108,7 @@ fn a_container_is_isolated_and_connected_before_it_is_listed() {
     let table = || run("nft", &["--handle", "list", "table", "inet", "warren"]).succeeded();
     let without_stacks = table();
     let (db, unlisted) = (there.attach("prod/db"), there.attach("prod/cache"));
-    here.list(vec![service("prod/db", &db)], Vec::new());
+    here.list(vec![service("prod/db", &db)]);
     let web = here.attach("prod/web");
     assert!(reaches(&web, &db));
     assert_eq!(pings(&web, &db), 2);
@@ -125,25 +125,11 @@ fn a_container_is_isolated_and_connected_before_it_is_listed() {
 }
 
 #[test]
-fn containers_of_an_agent_without_stacks_are_in_default() {
-    // A node that is told of no stack checks nothing, like one with such an agent.
-    let (_world, _other, mut old, mut new) = start("oldnode");
-    let (client, db, cache) = (old.attach("web"), new.attach("prod/db"), new.attach("cache"));
-    let ports = vec![v1::Port { container_port: 80, host_port: 8080, ..Default::default() }];
-    new.list(vec![v1::ServiceEntry { ports, ..service("prod/db", &db) }], vec![node_entry(0, false)]);
-    assert_eq!([reaches(&client, &cache), reaches(&client, &db)], [true, false]);
-    let _listener = inside(&db.namespace, || std::net::TcpListener::bind("[::]:80")).expect("a port");
-    assert!(connect(&client, (db.addresses[0], 80).into()).is_some(), "its node forwards the published port");
-    new.list(vec![service("web", &client)], Vec::new());
-    assert_eq!([reaches(&cache, &client), reaches(&db, &client)], [true, false]);
-}
-
-#[test]
 fn a_reused_address_inherits_neither_clients_nor_flows() {
     let (world, _other, mut here, mut there) = start("reused");
     let (db, web) = (here.attach("prod/db"), there.attach("prod/web"));
     let listed = vec![service("prod/db", &db), service("prod/web", &web)];
-    there.list(listed.clone(), Vec::new());
+    there.list(listed.clone());
     let [flow, server] = udp(&web, &db, db.addresses[0]);
     assert!(echoes(&flow, &server) && echoes(&flow, &server));
 
@@ -151,7 +137,7 @@ fn a_reused_address_inherits_neither_clients_nor_flows() {
     drop(here);
     fs::remove_file(world.path("netns-0-next")).expect("it exists");
     let mut here = Node::start(&world.path(""), 0);
-    here.list(listed, Vec::new());
+    here.list(listed);
     let successor = here.attach("staging/db");
     assert_eq!(successor.addresses, db.addresses);
     assert!(!echoes(&flow, &udp_socket(&successor, server.local_addr().expect("bound").port())));
@@ -169,10 +155,10 @@ fn networks_hold_before_a_container_is_listed_and_after_its_service_is_deleted()
         ..Default::default()
     };
     let mut services = vec![entry("db", &["1_Back.end"]), entry("api", &["1_Back.end", "default"]), entry("web", &[])];
-    there.list(services.clone(), Vec::new());
+    there.list(services.clone());
     let db = there.attach("prod/db");
     services[0].other_addresses = service("prod/db", &db).other_addresses;
-    here.list(services, Vec::new());
+    here.list(services);
     let [api, web, unknown] = ["prod/api", "prod/web", "prod/unknown"].map(|service| here.attach(service));
     let namespaces = ["/proc/thread-self/ns/net".into(), Path::new("/run/netns").join(other.name())];
     let [own_node, other_node] = [0, 1].map(|at| Attachment {
@@ -193,7 +179,7 @@ fn networks_hold_before_a_container_is_listed_and_after_its_service_is_deleted()
     check();
 
     // The server's node alone knows that the client has left the network.
-    there.list(vec![v1::ServiceEntry { id: "api".to_owned(), ..service("prod/api", &api) }], Vec::new());
+    there.list(vec![v1::ServiceEntry { id: "api".to_owned(), ..service("prod/api", &api) }]);
     assert!(!reaches(&api, &db));
 }
 
@@ -202,7 +188,7 @@ fn a_container_that_becomes_internal_receives_no_more_datagrams() {
     let (_world, other, mut here, _there) = start("receiving");
     let entry =
         |internal| v1::ServiceEntry { id: "api".into(), name: "prod/api".into(), internal, ..Default::default() };
-    here.list(vec![entry(false)], Vec::new());
+    here.list(vec![entry(false)]);
     let api = here.attach("prod/api");
     let outside = Attachment { namespace: Path::new("/run/netns").join(other.name()), addresses: Vec::new() };
     let [client, server] = udp(&api, &outside, ADDRESSES[1].parse().expect("an address"));
@@ -211,7 +197,7 @@ fn a_container_that_becomes_internal_receives_no_more_datagrams() {
     server.send(b"!").expect("a route");
     until("the answer arrives", || client.recv(&mut [0]).ok());
 
-    here.list(vec![entry(true)], Vec::new());
+    here.list(vec![entry(true)]);
     server.send(b"!").expect("a route");
     until("it is refused", || {
         assert!(client.recv(&mut [0]).is_err(), "it has arrived");

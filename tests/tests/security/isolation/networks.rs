@@ -9,7 +9,7 @@ use std::{
 
 use hickory_proto::op::{Message, ResponseCode};
 use serde_json::{Value, json};
-use warren_agent::network::Attachment;
+use warren_agent_network::Attachment;
 use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, query, start_two_nodes, until};
 
 use super::{

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use warren_agent::network::Attachment;
+use warren_agent_network::Attachment;
 use warren_tests::{run, until};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);

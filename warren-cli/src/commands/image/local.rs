@@ -3,7 +3,7 @@
 use std::{io::IsTerminal as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
-use warren_agent::runtime::{self, Containerd, ImageHome, ImageRequest, Images};
+use warren_agent_runtime::{self as runtime, Containerd, ImageHome, ImageRequest, Images};
 use warren_proto::v1::{PullPolicy, PushedImage};
 use warren_registry::{Credentials, Registries, cli::RegistryArguments};
 use warren_spec::ImageName;

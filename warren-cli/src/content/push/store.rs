@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 #[cfg(feature = "node")]
-use warren_agent::runtime::Containerd;
+use warren_agent_runtime::Containerd;
 use warren_image::{Archive, Entry};
 
 use crate::error::Error;
