@@ -84,7 +84,7 @@ impl ServiceSpec {
 #[derive(Clone, Copy)]
 enum Succession {
     Unchanged,
-    /// The container port is the same, and the earlier host port is not on loopback now.
+    /// The container port is the same.
     NewHostPort,
     /// The host port is the same, and leads to a container port that the earlier revision did not publish.
     NewContainerPort,
@@ -105,7 +105,7 @@ fn may_be_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
     let mut positions = BTreeSet::new();
     for succession in successions {
         for (position, port) in earlier.iter().enumerate() {
-            if !port.is_public() || positions.contains(&position) {
+            if !port.is_public() || positions.contains(&position) || succession.would_reopen(port, current) {
                 continue;
             }
             if let Some(found) = unmatched.iter().position(|next| succession.holds(port, next, earlier, current)) {
@@ -118,16 +118,24 @@ fn may_be_public(earlier: &[Port], current: &[Port]) -> BTreeSet<usize> {
 }
 
 impl Succession {
+    /// Whether it would make public an earlier port that `current` has on loopback.
+    fn would_reopen(self, port: &Port, current: &[Port]) -> bool {
+        match self {
+            Self::Unchanged => false,
+            Self::NewHostPort => {
+                current.iter().any(|other| has_same_host_port(other, port) && !other.host_ip.is_empty())
+            }
+            Self::NewContainerPort | Self::OnlyPort => loopback_address(current, port).is_some(),
+        }
+    }
+
     /// Whether it holds between a `port` of `earlier` and the `next` one of `current`.
     fn holds(self, port: &Port, next: &Port, earlier: &[Port], current: &[Port]) -> bool {
-        let is_host_port_on_loopback =
-            || current.iter().any(|other| has_same_host_port(other, port) && !other.host_ip.is_empty());
-        let is_either_port_on_loopback = || loopback_address(current, port).is_some();
         match self {
             Self::Unchanged => has_same_host_port(port, next) && has_same_container_port(port, next),
-            Self::NewHostPort => has_same_container_port(port, next) && !is_host_port_on_loopback(),
-            Self::NewContainerPort => leads_to_new_container_port(port, next, earlier) && !is_either_port_on_loopback(),
-            Self::OnlyPort => is_swap_of_container_ports(port, next, earlier, current) && !is_either_port_on_loopback(),
+            Self::NewHostPort => has_same_container_port(port, next),
+            Self::NewContainerPort => leads_to_new_container_port(port, next, earlier),
+            Self::OnlyPort => is_swap_of_container_ports(port, next, earlier, current),
         }
     }
 }
