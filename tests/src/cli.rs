@@ -71,7 +71,7 @@ impl Cli for World {
     fn warren_command(&self) -> Command {
         let mut command = Self::binary("warren");
         command.args(["--manager", &self.manager_address()]);
-        command
+        self.of_its_release(command)
     }
 }
 

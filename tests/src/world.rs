@@ -138,6 +138,8 @@ pub struct World {
     containerd: Option<Process>,
     /// Directory of containerd's programs, if they are not the machine's.
     containerd_programs: Option<PathBuf>,
+    /// Whether its CLI, manager and agent are those of the previous release; see [`of_previous_release`].
+    pub is_previous: bool,
     /// The manager, if it is running.
     pub manager: Option<Process>,
     /// The agent, if it is running.
@@ -184,6 +186,7 @@ impl World {
             directory,
             containerd: None,
             containerd_programs: None,
+            is_previous: false,
             manager: None,
             agent: None,
             manager_port: free_port(),
@@ -257,6 +260,10 @@ impl World {
     pub fn manager_address(&self) -> String {
         let own = || self.path("w.sock");
         format!("unix://{}", self.manager_socket.clone().unwrap_or_else(own).display())
+    }
+
+    pub(crate) fn of_its_release(&self, command: Command) -> Command {
+        if self.is_previous { of_previous_release(command) } else { command }
     }
 
     /// Makes [`Cli::warren`](crate::Cli::warren) use another manager, with this Unix socket.
@@ -349,7 +356,7 @@ impl World {
             .args(["--snapshot-after", "100"])
             .args(ALLOWED)
             .arg("--bootstrap");
-        command
+        self.of_its_release(command)
     }
 
     /// Starts the manager and waits until it is ready.
@@ -373,7 +380,7 @@ impl World {
             .args(["--metrics-addr", &format!("127.0.0.1:{}", self.agent_port)])
             .args(["--telemetry-interval-s", "1"])
             .args(["--dns-ports", &self.dns_port.to_string(), "--dns-timeout-s", "2"]);
-        command
+        self.of_its_release(command)
     }
 
     /// Builds the command of an agent with this world's paths, and the default name, addresses and intervals.

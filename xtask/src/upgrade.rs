@@ -16,11 +16,10 @@ use crate::{
 
 /// The commit of the latest release.
 pub(crate) const LATEST_RELEASE: &str = "8b0f8f6b";
-/// The releases from which `cargo xtask test --all` upgrades. The earlier ones have the leaders that the CLI's module
-/// `compat` is for.
-pub(crate) const TESTED_RELEASES: [&str; 5] = [LATEST_RELEASE, "e4a45f6c", "a7b61abe", "7c1a21c4", "7d7bbf7"];
-/// In the name of each test that starts the earlier programs. Some are also in `features`, with the current ones.
-pub(crate) const TESTS: &str = "upgrade::";
+/// The commits of all releases.
+pub(crate) const RELEASES: [&str; 6] = [LATEST_RELEASE, "e4a45f6c", "a7b61abe", "7c1a21c4", "7d7bbf7", "482b44c"];
+/// In the name of each test that applies to the releases before the latest, whose programs do not run beside today's.
+pub(crate) const CONVERSION_TESTS: &str = "::conversion::";
 /// Environment variable that tells the tests where the earlier programs are.
 pub(crate) const VARIABLE: &str = "WARREN_PREVIOUS";
 
@@ -35,6 +34,12 @@ fn git(directory: &Path) -> Command {
     let mut git = Command::new("git");
     git.current_dir(directory);
     git
+}
+
+/// Returns whether a tag or commit is from before the latest release.
+pub(crate) fn needs_conversion(revision: &str) -> bool {
+    // Git answers "no" with the exit code 1. For an unknown revision, the build fails with the cause.
+    capture(git(&workspace()).args(["merge-base", "--is-ancestor", LATEST_RELEASE, revision])).is_err()
 }
 
 /// Builds the programs of a tag or commit, unless they exist, and returns their directory.

@@ -1,5 +1,6 @@
 //! Trying, installing and upgrading Warren, and following its manual.
 
+mod conversion;
 mod hosts;
 mod machines;
 pub(crate) mod manual;

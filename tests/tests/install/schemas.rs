@@ -201,14 +201,14 @@ fn schema(manager: &Manager) -> Option<u64> {
 #[test]
 fn a_cluster_is_upgraded_one_manager_at_a_time() {
     let mut world = World::with_containerd("rolling");
-    let old = ["--max-schema", "5"];
+    let old = ["--max-schema", "20"];
     let mut managers: Vec<_> = ["m1", "m2", "m3"].iter().map(|name| Manager::new(&world, name).with(&old)).collect();
     let worker_token = cluster::found(&mut managers);
     world.join(&worker_token, &managers[0].address());
     world.start_agent(&[]);
     managers[0].create("web", 2, &[], EXIT_ON_SIGTERM);
     let before = managers[0].running("web");
-    assert!(managers.iter().all(|manager| schema(manager) == Some(5)));
+    assert!(managers.iter().all(|manager| schema(manager) == Some(20)));
 
     // The leader is upgraded first: it hands over, and returns as a follower of a leader with the earlier version.
     let new = leader(&managers);
@@ -233,7 +233,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     managers[leading].start();
     cluster::wait_caught_up(&managers, leading);
     create_without_waiting(&managers[(new + 1) % 3], "two", 0, &[]);
-    assert!(managers.iter().all(|manager| schema(manager) == Some(5)));
+    assert!(managers.iter().all(|manager| schema(manager) == Some(20)));
     // The upgraded manager crashes: a manager of the earlier version continues with the log that it wrote.
     managers[new].kill();
     let leading = leader(&managers);
@@ -256,7 +256,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     until("it is missed", || {
         managers.iter().any(|manager| manager.log().contains("a manager does not answer")).then_some(())
     });
-    assert_eq!(schema(&managers[new]), Some(5));
+    assert_eq!(schema(&managers[new]), Some(20));
     managers[last].set_arguments(&[]);
     managers[last].start();
     for manager in &managers {
@@ -266,9 +266,6 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     assert_eq!(managers[0].running("web"), before, "its containers have run on");
     let events = managers[0].warren(&["events", "--type", "cluster.schema_raised"]).succeeded();
     assert_eq!(events.lines().filter(|line| line.contains("cluster.schema_raised")).count(), 1, "{events}");
-
-    // The node connected before the state could record that its agent supports stacks.
-    managers[0].create("web", 1, &["--stack", "prod"], EXIT_ON_SIGTERM);
 
     // A downgrade is not possible.
     let back = (leader(&managers) + 1) % 3;
@@ -280,13 +277,13 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     let mut late = Manager::new(&world, "m4").with(&old);
     let _ = late.cluster(&["join", "--token", token.trim(), &managers[other].address()]).succeeded();
     late.start();
-    until("it is told why", || late.log().contains("supports schemas up to 5").then_some(()));
+    until("it is told why", || late.log().contains("supports schemas up to 20").then_some(()));
     assert_eq!(managers[other].info().expect("it answers")["managers"].as_array().map(Vec::len), Some(3));
     late.stop();
     let refused = World::run(managers[back].command().stdin(Stdio::null()).env("RUST_BACKTRACE", "0"));
     assert_eq!(refused.code, 8, "{}{}", refused.stdout, refused.stderr);
     let why = format!(
-        "is unusable: the log holds a transaction of schema {SCHEMA}, this manager reads 3 to 5: another version wrote it"
+        "is unusable: the log holds a transaction of schema {SCHEMA}, this manager reads 3 to 20: another version wrote it"
     );
     assert!(refused.stderr.contains(&why), "{}", refused.stderr);
     let events = managers[other].warren(&["events", "--type", "manager"]).succeeded();

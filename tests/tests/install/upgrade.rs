@@ -1,4 +1,4 @@
-//! An upgrade from the programs of the previous release, which `cargo xtask upgrade` builds. Without them, this tests
+//! An upgrade from the programs of the latest release, which `cargo xtask upgrade` builds. Without them, this tests
 //! the same steps with the current programs.
 
 use std::{net::SocketAddr, time::Duration};
@@ -7,7 +7,7 @@ use warren_manager::state::SCHEMA;
 use warren_tests::{
     Answer, Cli as _, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
     cluster::{self, Manager},
-    is_first_release, of_previous_release, until,
+    of_previous_release, until,
 };
 
 use crate::{
@@ -21,8 +21,7 @@ use crate::{
 fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let mut world = World::with_containerd("release");
     let policy = ["--allow-host-path", "/"];
-    let earlier_policy: &[&str] = if is_first_release() { &[] } else { &policy };
-    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(earlier_policy));
+    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(&policy));
     managers.iter_mut().for_each(|manager| manager.is_previous = true);
     let token = cluster::found(&mut managers);
     world.join(&token, &managers[0].address());
@@ -32,35 +31,21 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     world.use_manager(managers[0].socket());
     let mut server = Server { delay_ms: 0, ..Server::new(2) };
     let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
-    let create_ingress = |world: &World| {
-        let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
-        until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
-    };
+    let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
+    until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
     let client = |port: u16, keeps: bool| {
         Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), keeps, 1, Duration::from_millis(20))
     };
-    let direct = format!("http://127.0.0.1:{}/", server.port);
-    // The first release does not wait until containers listen.
-    until("both containers listen", || (0..10).all(|_| curl(&[&direct]).code == 0).then_some(()));
-    let mut clients = vec![client(server.port, false)];
+    let clients = [client(server.port, false), client(80, false)];
     let kept = client(server.port, true);
-    if !is_first_release() {
-        create_ingress(&world);
-        clients.push(client(80, false));
-    }
     let starts = |world: &World| world.agent_metrics().sum("warren_container_start_duration_seconds_count", &[]);
     let before = (world.tasks(), starts(&world));
     assert_eq!((before.0.len(), before.1), (2, 2.0));
-
-    if managers[0].info().expect("it answers")["schema"].as_u64() < Some(17) {
-        assert!(world.warren(&["ui"]).failed(2).contains("until all managers run this version"));
-    }
 
     // Managers first, one at a time. Both releases write and read the log meanwhile.
     for one in 0..managers.len() {
         managers[one].stop();
         managers[one].is_previous = false;
-        managers[one].set_arguments(&policy);
         managers[one].start();
         cluster::wait_caught_up(&managers, one);
         let _ = managers[one].warren(&["volume", "create", &format!("after-{one}")]).succeeded();
@@ -76,9 +61,6 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let outcome = kept.stop();
     assert!(outcome.failed.is_empty() && outcome.repeated == 0, "it was cut: {outcome:?}");
 
-    if is_first_release() {
-        create_ingress(&world);
-    }
     server.version = 2;
     let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     assert_eq!((curl(&["http://a.example/"]).stdout.as_str(), starts(&world)), ("version=2\n", 4.0));
@@ -92,7 +74,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
 }
 
 #[test]
-fn a_service_sleeps_only_while_its_agent_can_wake_it() {
+fn the_agent_of_the_previous_release_wakes_a_service() {
     let mut world = World::with_warren("release-sleep");
     let port = create_sleeper(&world, "web", &[], HTTPD);
     wait_asleep(&world, "web");
@@ -101,12 +83,6 @@ fn a_service_sleeps_only_while_its_agent_can_wake_it() {
     let mut previous = of_previous_release(world.agent_command());
     world.agent = Some(Process::start("agent", &mut previous, world.directory.path()));
     world.wait_ready();
-    let help = World::run(of_previous_release(world.warren_command()).args(["service", "create", "--help"]));
-    if !help.succeeded().contains("--idle-after") {
-        until("it is awake", || {
-            world.warren_line("why web").stdout.contains("does not sleep: the agent").then_some(())
-        });
-    }
     assert_eq!(curl(&[&format!("http://127.0.0.1:{port}/")]).stdout, "hello\n");
 
     assert!(world.agent.take().expect("it runs").terminate().success());
@@ -146,8 +122,6 @@ fn counts_of_the_previous_release_survive_an_upgrade_and_a_downgrade() {
     let mut world = World::empty("release-counts");
     let _server = DnsServer::start(world.dns_port);
     for (round, is_previous) in (1..).zip([true, false, true, false]) {
-        // The first release cannot take over the counts of another one.
-        let is_previous = is_previous && (round == 1 || !is_first_release());
         let observer = world.observer_command();
         world.start_observer_as(if is_previous { of_previous_release(observer) } else { observer });
         assert_eq!(ask(Transport::Udp4, world.dns_port, round, "nx.test", 1, 1), Answer::Code(3));

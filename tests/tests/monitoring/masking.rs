@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use warren_tests::{Cli as _, Webhook, World, of_previous_release, run, until};
+use warren_tests::{Cli as _, Webhook, World, run, until};
 
 use super::incidents::{server, until_told, visit};
 
@@ -110,14 +110,15 @@ fn the_output_of_a_health_check_is_masked_before_it_is_shortened() {
 }
 
 /// `cargo xtask upgrade` runs this with the programs of an earlier release.
-mod upgrade {
+mod conversion {
     use super::*;
 
     #[test]
     fn what_a_release_has_stored_is_masked() {
         const SCHEMA_WITH_INCIDENTS: u64 = 19;
         let mut world = World::with_containerd("masking-released");
-        world.start_manager_as(of_previous_release(world.manager_command()));
+        world.is_previous = true;
+        world.start_manager();
         world.start_agent(&[]);
         world.wait_ready();
         let info = world.warren_line("cluster info --format json").succeeded();
@@ -141,6 +142,7 @@ mod upgrade {
 
         let _ = world.manager.take().expect("it runs").terminate();
         failing.set_status(200);
+        world.is_previous = false;
         world.start_manager();
         assert_no_trace(&until_told(|| world.warren_line(&inspect).succeeded(), &[QUOTED]));
         let delivered = || String::from_iter(failing.received("/").into_iter().map(|request| request.body));

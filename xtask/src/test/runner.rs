@@ -95,7 +95,7 @@ impl Runner<'_> {
 
     pub(super) fn part(&mut self, part: Part) -> Result<()> {
         match part {
-            Part::Upgrade => all_of(upgrade::TESTED_RELEASES.map(|release| self.upgrade(release))),
+            Part::Upgrade => all_of(upgrade::RELEASES.map(|release| self.upgrade(release))),
             Part::Kernels => kernels::test(kernels::KERNELS.iter().collect(), Architecture::HOST, Depth::Short),
             Part::Hosts => hosts::test(self.nextest),
             Part::Platforms => platforms::test(self.nextest),
@@ -116,7 +116,10 @@ impl Runner<'_> {
     }
 
     pub(super) fn upgrade(&mut self, release: &str) -> Result<()> {
-        let filter = format!("{} | test({})", self.tiers.filter(&[Tier::Part(Part::Upgrade)]), upgrade::TESTS);
+        let mut filter = self.tiers.filter(&[Tier::Part(Part::Upgrade)]);
+        if upgrade::needs_conversion(release) {
+            filter = format!("({filter}) & test({})", upgrade::CONVERSION_TESTS);
+        }
         let environment = vec![(upgrade::VARIABLE, upgrade::build(release)?.into())];
         self.end_to_end(&format!("upgrading from {release}"), Run { filter, environment, ..Run::default() })
     }
