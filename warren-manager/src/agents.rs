@@ -505,11 +505,11 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         };
         let node = NodeId::from(hello.node_id.as_str());
         caller.check_node(&node)?;
-        hello::check_version(&hello)?;
         let state = self.store.read().await.map_err(crate::error::status)?;
         let Some(known) = state.node(&node) else {
             return Err(Status::not_found(format!("node {node} is not registered")));
         };
+        hello::check_version(&self.store, known, &hello).await?;
         let hostname = known.description.hostname.clone();
         // Before the node counts as reachable, and gets containers.
         hello::record(&self.store, &node, &hello).await.map_err(crate::error::status)?;

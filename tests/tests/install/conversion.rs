@@ -145,6 +145,9 @@ fn backups_of_a_release_are_restored() {
     if released < OLDEST_RUNNING_SCHEMA {
         let agent = world.agent.as_ref().expect("it runs");
         until("the agent is told why", || agent.log().contains("from before 0.3.0: upgrade it").then_some(()));
+        until("its node's problem says why", || {
+            world.warren_line("problems").stdout.contains("node-1 is down: its agent is from before").then_some(())
+        });
     }
     stop_agent(&mut world);
     world.start_agent(&[]);

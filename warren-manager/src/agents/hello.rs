@@ -10,7 +10,7 @@ use warren_spec::Stack;
 use crate::{
     ids::NodeId,
     messages::{convert::is_plausible_copy, validate::object_name},
-    state::{Actor, Change, OLDEST_RUNNING_SCHEMA, State, StoredVolumes},
+    state::{Actor, Change, Node, OLDEST_RUNNING_SCHEMA, State, StoredVolumes},
     store::{self, Store},
 };
 
@@ -20,13 +20,17 @@ const MAX_COPIES: usize = 1000;
 const MAX_ID: usize = 64;
 
 /// Refuses an agent from before the latest release. Its containers keep running, as without a manager.
-pub(super) fn check_version(hello: &v1::Hello) -> Result<(), Status> {
-    if hello.schema < OLDEST_RUNNING_SCHEMA {
-        return Err(Status::failed_precondition(
-            "this agent is from before 0.3.0: upgrade it to the managers' version",
-        ));
+pub(super) async fn check_version(store: &Store, node: &Node, hello: &v1::Hello) -> Result<(), Status> {
+    if hello.schema >= OLDEST_RUNNING_SCHEMA {
+        return Ok(());
     }
-    Ok(())
+    // Recorded, so that the problem of the node can say why it is down. The first three releases state no schema.
+    let schema = NonZeroU32::new(hello.schema.max(1));
+    if node.agent_schema != schema {
+        let change = Change::SetAgentSchema { id: node.id.clone(), schema };
+        store.transact_as(Actor::default(), vec![change]).await.map_err(crate::error::status)?;
+    }
+    Err(Status::failed_precondition("this agent is from before 0.3.0: upgrade it to the managers' version"))
 }
 
 /// Writes the facts of a `Hello` that differ from the state.
@@ -81,7 +85,7 @@ fn is_name(qualified: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{Node, SCHEMA, fixtures::*};
+    use crate::state::{SCHEMA, fixtures::*};
 
     #[test]
     fn a_node_of_the_first_releases_gets_containers_of_stacks_once_its_agent_is_upgraded() {

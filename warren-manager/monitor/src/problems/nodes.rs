@@ -5,7 +5,7 @@
 //! the conditions in [`CUTTING_OFF`].
 
 use warren_manager_planner::{Condition, Health, SHUTTING_DOWN};
-use warren_manager_state::{Node, SCHEMA_21, State, ids::NodeId};
+use warren_manager_state::{Node, OLDEST_RUNNING_SCHEMA, SCHEMA_21, State, ids::NodeId};
 use warren_proto::v1::{self, Problem, Severity};
 use warren_spec::Overlay;
 
@@ -33,6 +33,11 @@ pub(super) fn section(
                 conditions.clear();
                 let subject = ProblemSubject::node(node).advise("wait for its reboot, or start it");
                 let message = format!("{} is down: it has shut down", node.description.hostname);
+                problems.push(subject.has(ProblemKind::NodeDown, Severity::Critical, message));
+            }
+            Health::Down if node.agent_schema.is_some_and(|schema| schema.get() < OLDEST_RUNNING_SCHEMA) => {
+                let subject = ProblemSubject::node(node).advise("upgrade Warren on that machine");
+                let message = format!("{} is down: its agent is from before 0.3.0", node.description.hostname);
                 problems.push(subject.has(ProblemKind::NodeDown, Severity::Critical, message));
             }
             other => {
