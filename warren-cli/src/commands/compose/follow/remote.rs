@@ -123,9 +123,14 @@ impl GitRemote {
 
 /// Parses a URL, and refuses one whose password could be shown or stored. `None` for a path, or for `HOST:PATH`.
 fn parse(text: &str) -> Result<Option<Url>, Error> {
+    const NEEDS_HTTPS: &str = "a URL with a password must begin with https://";
     const ENCODE: &str = "percent-encode the password, like / as %2F, or use --token-file";
-    if !text.contains("://") || text.starts_with("file://") {
+    if text.starts_with(['/', '.']) || text.starts_with("file://") {
         return Ok(None);
+    }
+    if !text.contains("://") {
+        let has_password = text.rsplit_once('@').is_some_and(|(credentials, _)| credentials.contains(':'));
+        return if has_password { Err(Error::Usage(NEEDS_HTTPS.to_owned())) } else { Ok(None) };
     }
     let url = Url::parse(text).map_err(|error| Error::Usage(format!("the URL is invalid ({error}): {ENCODE}")))?;
     // A `/`, `?` or `#` in a password ends the host early.
@@ -133,7 +138,7 @@ fn parse(text: &str) -> Result<Option<Url>, Error> {
         return Err(Error::Usage(format!("the URL has an @ after its host: {ENCODE}")));
     }
     if url.password().is_some() && !matches!(url.scheme(), "http" | "https") {
-        return Err(Error::Usage("a URL with a password must begin with https://".to_owned()));
+        return Err(Error::Usage(NEEDS_HTTPS.to_owned()));
     }
     Ok(Some(url))
 }
@@ -156,13 +161,17 @@ mod tests {
             assert_eq!((remote.user.as_deref(), remote.password.as_deref()), (user, password));
         }
         let url = "https://git.example.com:443/a/bücher.git";
-        assert_eq!(GitRemote::new(url, None).expect("valid").url, url);
+        for url in [url, "git@git.example.com:a/shop.git", "ssh://git@git.example.com:2222/a/shop.git"] {
+            assert_eq!(GitRemote::new(url, None).expect("valid").url, url);
+        }
         for url in [
             "htp://ada:secret@git.example.com/shop.git",
             "https://git.example.com/shop.git?token=secret",
             "https://ada:a/secret@git.example.com/shop.git",
             "https://ada:12/secret@git.example.com/shop.git",
             "https://ada:#secret@git.example.com/shop.git",
+            "ada:secret@git.example.com:3000/shop.git",
+            "https:/ada:secret@git.example.com/shop.git",
             "htps://ada:/secret@git.example.com/shop.git",
         ] {
             assert!(GitRemote::new(url, None).is_err_and(|error| !error.to_string().contains("secret")), "{url}");
