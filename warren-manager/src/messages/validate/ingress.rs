@@ -443,15 +443,13 @@ fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
 
 /// Whether this is `*`, or an origin as browsers send it, in which the first labels of the host can be `*`.
 fn is_origin(text: &str) -> bool {
-    if text == "*" {
-        return true;
-    }
-    // With a label in place of the wildcard, it must be its own normal form.
-    let example = text.replacen("://*.", "://any.", 1);
-    let Ok(url) = reqwest::Url::parse(&example) else { return false };
-    matches!(url.scheme(), "http" | "https")
-        && url.origin().ascii_serialization() == example
-        && url.host_str().is_some_and(|host| warren_routing::is_authority(host) && !host.ends_with('.'))
+    let (default_port, host) = match text.split_once("://") {
+        Some(("http", host)) => (":80", host),
+        Some(("https", host)) => (":443", host),
+        _ => return text == "*",
+    };
+    let host = host.strip_prefix("*.").unwrap_or(host);
+    !host.is_empty() && !host.ends_with(default_port) && warren_routing::is_authority(host)
 }
 
 /// Validates the settings for scripts of other sites, and writes origins in lower case.
