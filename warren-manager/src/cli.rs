@@ -111,7 +111,7 @@ pub struct ControlArguments {
     /// Newest schema of the cluster's state that this manager accepts. The cluster switches to a newer schema only when
     /// all managers accept it: to be able to downgrade after an upgrade, set this option on one manager to the earlier
     /// version's schema.
-    #[arg(long, env = "WARREN_MAX_SCHEMA", default_value_t = SCHEMA, value_parser = clap::value_parser!(u32).range(i64::from(OLDEST_RUNNING_SCHEMA)..=i64::from(SCHEMA)))]
+    #[arg(long, env = "WARREN_MAX_SCHEMA", default_value_t = SCHEMA, value_parser = max_schema)]
     pub max_schema: u32,
     /// Directory URL of the ACME server that issues certificates for ingresses.
     #[arg(long, env = "WARREN_ACME_DIRECTORY", value_name = "URL", default_value = acme::LETS_ENCRYPT)]
@@ -217,6 +217,13 @@ impl ManagerArguments {
             },
             telemetry: self.telemetry.options(),
         }
+    }
+}
+
+fn max_schema(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(schema @ OLDEST_RUNNING_SCHEMA..=SCHEMA) => Ok(schema),
+        _ => Err(format!("this version runs with the schemas {OLDEST_RUNNING_SCHEMA} to {SCHEMA}: remove the setting")),
     }
 }
 

@@ -30,7 +30,7 @@ pub fn millis(text: &str) -> Result<i64, String> {
 
 /// Parses a number of bytes; units are powers of 1024: `64M`, `64Mi`, `64MiB` and `0.0625G` are the same.
 pub fn memory(text: &str) -> Result<i64, String> {
-    let wrong = || format!("{text:?} is not an amount of memory: use a number, optionally followed by K, M, G or T");
+    let wrong = || format!("{text:?} is not an amount of memory: use a number of bytes, or one like 512M or 0.5G");
     let bytes = parse_size::Config::new().with_binary().parse_size(text).map_err(|_| wrong())?;
     // The parser rounds. But `1.5` has lost its unit, and 0 would mean no limit.
     let is_fraction_without_unit = text.parse::<f64>().is_ok_and(|number| number.fract() != 0.0);

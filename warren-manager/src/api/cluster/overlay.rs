@@ -24,7 +24,9 @@ pub(super) async fn switch(context: &Context, overlay: Overlay) -> Result<(), Er
         return Ok(());
     }
     if state.schema() < SCHEMA_21 {
-        return Err(Error::Precondition("the overlay can be set once all managers run this version".to_owned()));
+        return Err(Error::Precondition(
+            "the overlay can be set once all managers run this version, without an older --max-schema".to_owned(),
+        ));
     }
 
     let mut changes = vec![Change::SetOverlay(overlay)];
