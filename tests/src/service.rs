@@ -53,7 +53,9 @@ impl Server {
         format!(
             "apiVersion: warren.io/v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  image: {image}\n  replicas: {replicas}\n  \
              command: [{libraries}/ld-linux-x86-64.so.2, --library-path, {libraries}, /programs/warren-server]\n  \
-             env: {{VERSION: \"{version}\", DELAY_MS: \"{delay_ms}\"{env}}}\n  volumes: [\"/usr:/machine:ro\", \"{programs}:/programs:ro\"]\n  \
+             env: {{VERSION: \"{version}\", DELAY_MS: \"{delay_ms}\"{env}}}\n  \
+             volumes: [{{source: /usr, target: /machine, readOnly: true}}, \
+             {{source: \"{programs}\", target: /programs, readOnly: true}}]\n  \
              ports: [{{containerPort: 8000, hostPort: {port}}}]\n{more}"
         )
     }
