@@ -4,7 +4,7 @@
 use std::fs;
 
 use warren_pki::Dialer;
-use warren_proto::v1::{self, blobs_client::BlobsClient, services_client::ServicesClient};
+use warren_proto::v1::{self, dispatcher_client::DispatcherClient, services_client::ServicesClient};
 use warren_tests::{
     Cli as _, EXIT_ON_SIGTERM, Output, World,
     cluster::{Manager, found},
@@ -149,7 +149,7 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
     let increases = [
         ("service_create_duration_seconds_count", 1),
         ("api_requests_total CreateService OK", 2),
-        ("api_requests_total PushBlob CANCELLED", ABANDONED),
+        ("api_requests_total UploadStats CANCELLED", ABANDONED),
     ];
     let requests = async {
         let channel = Dialer::socket(manager.socket()).expect("a path").connect().await.expect("it answers");
@@ -158,11 +158,11 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
             api.create_service(create.clone()).await.expect("created");
         }
         let abandon = |_| {
-            let mut api = BlobsClient::new(channel.clone());
-            let mut endless = tonic::Request::new(tokio_stream::pending::<v1::PushBlobRequest>());
+            let mut api = DispatcherClient::new(channel.clone());
+            let mut endless = tonic::Request::new(tokio_stream::pending::<v1::UploadStatsRequest>());
             // Long enough for a busy manager to begin the call: one that is cancelled before that is not counted.
             endless.set_timeout(std::time::Duration::from_secs(3));
-            async move { api.push_blob(endless).await.expect_err("it times out") }
+            async move { api.upload_stats(endless).await.expect_err("it times out") }
         };
         futures::future::join_all((0..ABANDONED).map(abandon)).await;
     };
@@ -174,14 +174,14 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
 fn disconnected_request(cluster: &Cluster, manager: &Manager) {
     let begin = async {
         let channel = Dialer::socket(manager.socket()).expect("a path").connect().await.expect("it answers");
-        let (mut first, mut second) = (BlobsClient::new(channel.clone()), ServicesClient::new(channel));
-        tokio::spawn(async move { first.push_blob(tokio_stream::pending()).await });
+        let (mut first, mut second) = (DispatcherClient::new(channel.clone()), ServicesClient::new(channel));
+        tokio::spawn(async move { first.upload_stats(tokio_stream::pending()).await });
         // A round trip lets the first call be sent, and another one follows it on the connection.
         for _ in 0..2 {
             second.list_services(v1::ListServicesRequest::default()).await.expect("listed");
         }
     };
-    cluster.expect(&[("api_requests_total PushBlob CANCELLED", 1)], || {
+    cluster.expect(&[("api_requests_total UploadStats CANCELLED", 1)], || {
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(begin);
     });
 }
