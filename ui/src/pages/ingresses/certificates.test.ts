@@ -16,7 +16,7 @@ test("a certificate that was issued for an ingress is listed with its hosts and 
       tls: { autoIssue: true, secretName: "www-certificate" },
       rules: [{ host: "a.example" }, { host: "a.example" }],
     },
-    certificateNotAfter: { seconds: 7n },
+    hostCertificatesNotAfter: { "a.example": { seconds: 7n } },
   });
   assert.deepEqual(
     allCertificates([], [ingress]).map(({ spec, notAfter }) => [spec?.name, spec?.hosts, notAfter?.seconds]),
